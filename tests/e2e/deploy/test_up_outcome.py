@@ -95,10 +95,9 @@ def test_up_waits_for_added_replicas(lb: LoadBalancer, tmp_path: Path) -> None:
 
 
 def test_failed_up_names_the_service_that_it_has_deployed(lb: LoadBalancer, tmp_path: Path) -> None:
-    table = TABLE + '[service.blog]\nhost = "blog.test"\nstatic = "."\n'
-    result = run_up(
-        lb, write_files(tmp_path / "shop", {"lb.toml": table, "app.py": "raise SystemExit('NO_DATABASE')"})
-    )
+    table = TABLE + '[service.blog]\nhost = "blog.test"\nstatic = "public"\n'
+    files = {"lb.toml": table, "app.py": "raise SystemExit('NO_DATABASE')", "public/index.html": ""}
+    result = run_up(lb, write_files(tmp_path / "shop", files))
     assert (result.returncode, result.stderr.count("NO_DATABASE")) == (1, 1)
     assert f"http://blog.test:{lb.port}" in result.stdout
 

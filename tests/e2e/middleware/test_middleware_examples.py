@@ -61,7 +61,8 @@ def test_django_admin_behind_basic_auth(tmp_path: Path) -> None:
     manage = ["env", f"PYTHONPATH={tmp_path}", "DJANGO_SUPERUSER_PASSWORD=inner", "django-admin"]
     for command in ("migrate", "createsuperuser --noinput --username boss --email a@b.example"):
         subprocess.run([*manage, *command.split(), "--settings", "shop.settings"], check=True)
-    options = ("--command", f"gunicorn --chdir {tmp_path} shop.wsgi", "--basic-auth", ANN_ENTRY, "--compress")
+    server = f"gunicorn --bind 127.0.0.1:$PORT --chdir {tmp_path} shop.wsgi"
+    options = ("--command", server, "--basic-auth", ANN_ENTRY, "--compress")
     with LoadBalancer(*options, replicas=2) as lb:
         assert lb.call("GET", "/admin/").status == 401
         headers = {
