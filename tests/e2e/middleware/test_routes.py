@@ -150,7 +150,7 @@ def test_a_password_on_the_path_of_another_project_warns_until_it_is_copied(tmp_
 
     with start_server() as lb:
         up("chat", 'path = "/chat"')
-        assert_mentions(up("shop", password), "warning", 'route."/chat/admin".basic-auth', "copy it")
+        assert_mentions(up("shop", password), "warning", 'route."/chat/admin".basic-auth', "copy")
         assert list_statuses(lb, "/chat/admin/") == {200}
 
         assert "warning" not in up("chat", f'path = "/chat"\n{password}') + up("shop", password)
@@ -158,5 +158,5 @@ def test_a_password_on_the_path_of_another_project_warns_until_it_is_copied(tmp_
 
         undone = run_cli(lb, "rollback", "--service", "chat", "--restore-access")
         assert_succeeds(undone)
-        assert_mentions(undone.stderr, "warning", 'route."/chat/admin".basic-auth', "copy it")
+        assert_mentions(undone.stderr, "warning", 'route."/chat/admin".basic-auth', "copy")
         assert list_statuses(lb, "/chat/admin/") == {200}

@@ -105,6 +105,7 @@ class Scenario:
         text = self._select(
             ("1.0.0", f"{_COMMAND}\nreplicas = 1\n{TIMEOUTS}"),
             ("1.0.2", "skew-window = 0"),
+            ("2.0.0", "public = true"),
         )
         text += self._begin_table("api") + self._select(
             ("1.0.0", _COMMAND),
