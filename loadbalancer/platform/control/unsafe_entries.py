@@ -44,19 +44,33 @@ def check_running_service(
     Args:
         file: The result of `find_config_file`.
     """
-    service = replace(controller.published, env_sources=controller.env_sources)
-    is_stray = _is_stray(service, desired.services)
-    is_project = bool(controller.project)
-    problems = service.list_unsafe_settings(is_stray_default=is_stray)
-    remedy = advise_on_fix(file, "deployments are refused until you fix that", is_project=is_project)
+    is_stray = _is_stray(controller.published, desired.services)
+    sources = controller.published, controller.wanted, controller.service.desired.current_version, is_stray
 
-    # A rollback can bring back a setting that the configuration no longer has.
-    if not problems and (version := controller.service.desired.current_version):
-        problems = _with_version(service, version).list_unsafe_settings(is_stray_default=is_stray)
+    # The dashboard asks for the status of every service each second.
+    if controller.unsafe_settings is None or controller.unsafe_settings[0] != sources:
+        controller.unsafe_settings = sources, *_list_problems(controller, is_stray=is_stray)
+    _, problems, is_from_rollback = controller.unsafe_settings
+    if not problems:
+        return None
+
+    is_project = bool(controller.project)
+    remedy = advise_on_fix(file, "deployments are refused until you fix that", is_project=is_project)
+    if is_from_rollback:
         command = Command("up") if is_project else Command("apply", ["--force", file])
         remedy = Remedy("deployments are refused until you undo the rollback with", command)
+    return Problem("\n".join(problems), remedy)
 
-    return Problem("\n".join(problems), remedy) if problems else None
+
+def _list_problems(controller: ServiceController, *, is_stray: bool) -> tuple[list[str], bool]:
+    """Return a service's unsafe settings, and whether a rollback has brought back ones that its configuration
+    no longer has.
+    """
+    service = replace(controller.published, env_sources=controller.env_sources)
+    problems = service.list_unsafe_settings(is_stray_default=is_stray)
+    if problems or not (version := controller.service.desired.current_version):
+        return problems, False
+    return _with_version(service, version).list_unsafe_settings(is_stray_default=is_stray), True
 
 
 def refuse_unsafe_deployment(
