@@ -13,12 +13,12 @@ from typing import Any
 
 import trustme
 
-from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import DEPENDENT_OPTIONS, Settings
+from loadbalancer.errors import BadRequestError
 from tests.support.container_templates import make_inspect_data
 from tests.support.control.access import BOB, EVE
 from tests.support.control.change_model import CODE_KEYS, ROUTE_KEYS, WORKER_COUNT, File, Table
@@ -160,12 +160,12 @@ class TableWriter:
 
         try:
             self.load(name, table)
-        except SettingsError:
+        except BadRequestError:
             return False
         return True
 
     def load(self, name: str, table: Table) -> ServiceSettings:
-        """Return the settings that a table stands for, or raise `SettingsError`."""
+        """Return the settings that a table stands for, or raise `BadRequestError`."""
         cache_key = repr((name, sorted(table.items())))
         if cache_key not in self._loaded:
             self._loaded[cache_key] = self._load(name, table)

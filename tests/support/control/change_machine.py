@@ -15,7 +15,7 @@ from typing import Any
 from loadbalancer.api.advice import explain_skip_at_start
 from loadbalancer.api.consent import FULL_CONSENT
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.errors import BadRequestError
 from tests.support.control import change_model as model
 from tests.support.control.change_keys import EDITABLE_KEYS, SOURCE_KEYS, WORKER, TableWriter
 from tests.support.control.change_model import WORKER_COUNT, File, Result, Table
@@ -232,7 +232,7 @@ class ChangeMachine:
         try:
             for name, table in model.succeed(self.project, self.file, force=False).tables.items():
                 self.writer.load(name, table)
-        except SettingsError:
+        except BadRequestError:
             return False
         return True
 

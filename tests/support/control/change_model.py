@@ -190,7 +190,9 @@ def _multiplies_writer(earlier: Table, present: Table) -> bool:
     has_workers = all("process" in table or "procfile" in table for table in (earlier, present))
     if has_workers and earlier.get(WORKER_COUNT, 1) == 1 and present.get(WORKER_COUNT, 1) > 1:
         return True
-    return "target_concurrency" not in present and earlier.get("replicas") == 1 < present.get("replicas", 3)
+
+    is_autoscaled = "target_concurrency" in earlier or "target_concurrency" in present
+    return not is_autoscaled and earlier.get("replicas") == 1 < present.get("replicas", 3)
 
 
 def roll_back(project: Project, names: Collection[str], *, restore_access: bool) -> Project:

@@ -340,8 +340,8 @@ async def test_restore_access_is_no_consent_to_losing_data(world, files):
 @pytest.mark.parametrize("text", [ONE + "keep-versions = 9\n", SHOP + "replicas = 3\n"])
 async def test_an_edit_leaves_the_files_of_unaffected_replicas_alone(world, files, way, text):
     await world.start(ONE)
-    await world.call("POST", "/shop/add", {"n": 1})
-    files["shop-2"] = [UPLOAD]
+    await world.call("POST", "/shop/add", {"hostnames": ["blue"]})
+    files["blue"] = [UPLOAD]
 
     assert await load(world, way, text) == ""
 

@@ -230,3 +230,10 @@ def test_restart_resumes_a_forced_apply_that_was_being_released() -> None:
         machine.deploy(Deploy({"command": "serve --fast"}))
         machine.interrupt(Edit(force=True), 0.086, "kill", {})
         assert machine.histories[0].observe().drift == []
+
+
+def test_cold_start_runs_no_earlier_version_for_a_rollback(machine: VersionHistoryMachine) -> None:
+    machine.apply(Edit({"env.A": "2"}))
+    machine.interrupt(Rollback(), 0.021, "reboot", {"command": "other"})
+
+    assert machine.world.controllers["shop"].service.desired.latest.is_cold_start

@@ -10,7 +10,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import to_notes
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.errors import ConflictError
+from loadbalancer.errors import BackendError, ConflictError
 from loadbalancer.platform.control.data_facts import inspect_switch
 from loadbalancer.platform.deploy.detached_data import DetachedData, find_detached_data
 from loadbalancer.platform.plan.checks.volumes import (
@@ -173,6 +173,8 @@ async def test_an_outdated_copy_refuses_a_rollback_but_no_abort(
     await (advance_time(10) if is_abort else world.settle())
 
     async def list_seeded_volumes(version):
+        if is_abort:
+            raise BackendError("the engine cannot tell")
         return ["all:/data"] if version.number == 1 else []
 
     seeder = mock.AsyncMock(list_seeded_volumes=list_seeded_volumes)
