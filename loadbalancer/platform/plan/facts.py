@@ -71,10 +71,6 @@ class Switch:
     folder_error: str
 
     @property
-    def is_abort(self) -> bool:
-        return self.service.desired.in_progress is not None
-
-    @property
     def replaces_replicas(self) -> bool:
         return not self.running.shares_replicas_with(self.target)
 

@@ -41,16 +41,6 @@ def _each_switch(check: Callable[[Switch], Iterable[Finding]]) -> _Check:
     return lambda plan: map(check, plan.facts.switches)
 
 
-def _refusing_switch(refuse: Callable[[Switch], None]) -> _Check:
-    def check(switch: Switch) -> Iterable[Finding]:
-        # Nothing may hold up the abort of a deployment, whose old version has never stopped serving.
-        if not switch.is_abort:
-            refuse(switch)
-        return ()
-
-    return _each_switch(check)
-
-
 _ALL = {*Trigger}
 _SENT_FILE = {Trigger.APPLY, Trigger.UP}
 _FILE = _SENT_FILE | {Trigger.RELOAD}
@@ -86,8 +76,8 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_each_edit(replicas.check_edit), _ALL),
     (_once(writers.check_scaling), _ALL),
     # Another version without an edit
-    (_refusing_switch(writers.refuse_rollback), {Trigger.ROLLBACK}),
-    (_refusing_switch(volumes.refuse_rollback), {Trigger.ROLLBACK}),
+    (_each_switch(writers.refuse_rollback), {Trigger.ROLLBACK}),
+    (_each_switch(volumes.refuse_rollback), {Trigger.ROLLBACK}),
     (_each_switch(volumes.check_switch), _ALL),
     (_each_switch(folders.check_switch), _ALL),
     (_each_switch(writers.check_switch), _ALL),

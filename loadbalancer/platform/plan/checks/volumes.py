@@ -138,8 +138,9 @@ def describe_detachment(
     return Finding(Kind.DETACHES_DATA, name, summary, remedies, cost="data")
 
 
-def refuse_rollback(switch: Switch) -> None:
+def refuse_rollback(switch: Switch) -> Sequence[Finding]:
     reject_outdated_mounts(switch.name, switch.mounts.volumes, switch.target, switch.seeded)
+    return ()
 
 
 def reject_outdated_mounts(

@@ -106,7 +106,7 @@ def check_switch(switch: Switch) -> Iterator[Finding]:
         yield _describe_overlap(switch.name, paths)
 
 
-def refuse_rollback(switch: Switch) -> None:
+def refuse_rollback(switch: Switch) -> Sequence[Finding]:
     """Raise `ConflictError` if a rollback would multiply one of its target's marked single writers."""
     replica_set, desired, target = switch.service.replica_set, switch.service.desired, switch.target
 
@@ -114,7 +114,7 @@ def refuse_rollback(switch: Switch) -> None:
     marked = desired.single_writers.get(target.number, ())
     names = [name for name in marked if name in writers and _can_scale(replica_set, desired, name)]
     if not names:
-        return
+        return ()
 
     replicas = " and ".join(f"{writers[name].peak} {name} replicas" for name in names)
     problem = Problem(
