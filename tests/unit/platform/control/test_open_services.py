@@ -211,7 +211,24 @@ async def test_a_rollback_keeps_public(world):
     assert not (await world.call("POST", "/hook/rollback", {"check": True}))["notes"]
 
 
+async def test_a_file_with_a_protection_is_not_refused_for_a_rollback(world):
+    await start(world, "apply", SITE + HOOK + PUBLIC)
+    assert not await change(world, "apply", SITE + HOOK + ALLOW)
+    await world.call("POST", "/hook/rollback", {"restore_access": True})
+    await world.settle()
+
+    assert not await change(world, "apply", SITE + HOOK + ALLOW)
+    assert any("site/hook" in problem for problem in await read_problems(world))
+
+
 # Consent
+
+
+async def test_a_rollback_needs_consent_to_give_a_path_back_to_a_public_service(world):
+    await start(world, "up", SITE + HOOK.replace('"/hook"', '["/hook", "/old"]') + PUBLIC)
+    assert not await change(world, "up", SITE + HOOK + PUBLIC)
+
+    assert (await world.call("POST", "/hook/rollback", {"check": True}))["costs"] == ["hook:access"]
 
 
 @pytest.mark.parametrize("how", WAYS)
