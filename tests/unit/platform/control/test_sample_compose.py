@@ -241,3 +241,18 @@ async def test_a_fix_does_not_wait_for_a_version_that_has_never_served(world):
 
     await world.restart("kill", 'image = "shop:1"\nreplica-port = 80')
     await wait_until(lambda: judge_start(world.lb.active.services.values()) == "", within=20)
+
+
+@pytest.mark.virtual_time
+async def test_a_rebuild_during_a_rollback_is_deployed(world, builds):
+    await world.start("replicas = 1")
+    builds[SAMPLE] = "second"
+    await restart(world)
+
+    engine = world.engines["default"]
+    engine.never_ready = lambda container: container.version.image_content_digest == "first"
+    await world.call("DELETE", "/default/deploy")
+
+    builds[SAMPLE] = "third"
+    await restart(world, "kill", text='replicas = 1\nenv = ["A=1"]')
+    assert list_builds(world) == ["third"]
