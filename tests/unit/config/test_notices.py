@@ -88,7 +88,7 @@ label = ["traefik.http.routers.basicauth.rule=Host(`a`)", "com.example.basicauth
 response-header = ["Access-Control-Allow-Origin: *", "Expires: 0", "Strict-Transport-Security:"]
 response-header = ["Access-Control-Allow-Origin: http://[::1]:3000", "Expires: Thu, 01 Jan 1970 00:00:01 GMT"]
 response-header = "Strict-Transport-Security: includeSubDomains; Max-Age=300"
-static = ["public", "/static=static", "/app=."] | asset-path = ["/assets", "/static/js", "/publications"]
+static = ["public", "/static=static", "/app=app"] | asset-path = ["/assets", "/static/js", "/publications"]
 log-opt.tag = "{{.Name}}"
 disposable = ["User Files/", "*.csv"]
 response-timeout = 18000 | heartbeat-interval = 300 | compress = true
