@@ -77,7 +77,9 @@ def test_a_users_file_is_not_served_even_if_nothing_names_it(tmp_path):
 
     with (tmp_path / "image.tar").open("rb") as archive:
         of_image = read_archive(archive, "/site", lambda file: file.read())
-    for tree in (of_image, read_directory(str(site), lambda file: file.read())):
+    # A release before 2.0 has stored the file, which has not changed since.
+    stored = {os.fsencode(site / "users.txt"): b""}
+    for tree in (of_image, read_directory(str(site), lambda file: file.read(), stored=stored)):
         assert [*tree.list_files()] == [(b"/help.txt", files["help.txt"].encode())]
 
 

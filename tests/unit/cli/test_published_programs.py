@@ -29,7 +29,9 @@ def _enter_directory(tmp_path, monkeypatch):
 def up(text, backend):
     Path("lb.toml").write_text(text)
     tables, _ = read_services(read_project(Path("lb.toml")), ["shop"])
-    request = ProjectRequest.model_validate({"services": {one.name: one.to_request() for one in tables}})
+    request = ProjectRequest.model_validate(
+        {"services": {table.name: table.to_request() for table in tables}}
+    )
     list(load_project(request, Settings.model_validate({"backend": backend})))
 
 
@@ -61,8 +63,9 @@ def test_a_static_directory_with_a_program_is_refused(commands, site, api, is_pu
 
     for command in commands:
         if is_published:
-            with pytest.raises((CommandError, BadRequestError), match=f"download the code.*{PAGES}"):
+            with pytest.raises((CommandError, BadRequestError), match=f"download the code.*{PAGES}") as error:
                 command(text, backend)
+            assert "code of the service shop" not in str(error.value)
         else:
             command(text, backend)
 

@@ -35,7 +35,9 @@ def apply(text):
 def up(text):
     Path("lb.toml").write_text(text)
     tables, _ = read_services(read_project(Path("lb.toml"), ""), ())
-    request = ProjectRequest.model_validate({"services": {one.name: one.to_request() for one in tables}})
+    request = ProjectRequest.model_validate(
+        {"services": {table.name: table.to_request() for table in tables}}
+    )
     list(load_project(request, Settings.model_validate({"backend": "docker"})))
 
 

@@ -236,7 +236,8 @@ def check_advice(site: Site, server: PlannedServer, services: Services, outcome:
     """Paste each line that the plan advises, and yield a complaint unless that keeps the site as it is."""
     for note in outcome.notes:
         for remedy in note["problem"]["remedies"] if "problem" in note else ():
-            if not (remedy["steps"] and note.get("is_warning")):
+            # The advice about an open service concerns no single one, and `test_open_services` pastes it.
+            if not (remedy["steps"] and note.get("is_warning") and note["service"]):
                 continue
 
             name = "shop" if note["service"] == "default" else note["service"]

@@ -85,7 +85,7 @@ async def change(world, rng, tables):
         await world.admin_request(method, f"/lb/services/{name}/{path}", {})
         return False
 
-    wanted = {one: tables[one] for one in OWNERS[project] if one in tables and (one, how) != (name, "remove")}
+    wanted = {own: tables[own] for own in OWNERS[project] if own in tables and (own, how) != (name, "remove")}
     if how == "edit":
         wanted[name] = edit(rng, tables.get(name, {"image": f"{name}:1", "replicas": 1, "bake": 0}))
         for other in wanted if rng.random() < 0.3 else ():
@@ -95,7 +95,7 @@ async def change(world, rng, tables):
     if way == "up" and how == "remove":
         status, _ = await world.admin_request("DELETE", f"/lb/projects/{project}?services={name}")
     elif way == "up":
-        services = {one: {"options": table} for one, table in wanted.items()}
+        services = {service: {"options": table} for service, table in wanted.items()}
         status, _ = await world.admin_request("PUT", f"/lb/projects/{project}", {"services": services})
     elif way == "apply":
         status, _ = await world.admin_request("PUT", "/lb/services", {"service": wanted})

@@ -69,7 +69,8 @@ def test_every_declared_key_is_edited(tmp_path: Path) -> None:
         for key in set(EDITABLE_KEYS) - edited:
             edited |= list_edits(table, writer.edit("web", table, [key], random.Random(0)))
 
-    assert set(ServiceOptions.model_fields) - edited == set()
+    # No file has this key. A Compose project sends it to the server in front of it.
+    assert set(ServiceOptions.model_fields) - edited == {"protected_upstream_paths"}
 
 
 @pytest.mark.slow

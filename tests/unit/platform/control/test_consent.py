@@ -61,7 +61,7 @@ def files(monkeypatch):
         return ContainerData(hostname, [] if rules.disposable else files.get(hostname, []))
 
     async def inspect_survivors(backend, rules):
-        return [await inspect_files(backend, one, rules) for one in backend.engine.running.values()]
+        return [await inspect_files(backend, instance, rules) for instance in backend.engine.running.values()]
 
     monkeypatch.setattr(ServiceBackend, "inspect_files", inspect_files)
     monkeypatch.setattr(ServiceBackend, "inspect_survivors", inspect_survivors)

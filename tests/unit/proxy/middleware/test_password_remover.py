@@ -11,6 +11,7 @@ from loadbalancer.proxy.message.raw_head import get_header_values
 from loadbalancer.proxy.middleware import password_remover
 from loadbalancer.proxy.middleware.password_checks import MAX_PENDING_CHECKS
 from loadbalancer.proxy.middleware.password_remover import PasswordRemover
+from loadbalancer.proxy.services.host_users import collect_host_users
 from loadbalancer.proxy.services.registry import ServiceRegistry
 from tests.support.middleware_rig import ANN_CREDENTIALS, ANN_ENTRY, make_basic_auth_header, make_user_entry
 from tests.support.proxy.middleware import admission_status, make_context
@@ -51,6 +52,18 @@ async def test_only_the_password_of_a_user_is_removed_and_a_repeat_needs_no_hash
     assert verify.call_count == hashes
 
 
+async def test_a_full_cache_starts_over():
+    remover = PasswordRemover([ANN_ENTRY])
+    with (
+        mock.patch.object(password_remover, "MAX_CACHED_RESULTS", 1),
+        mock.patch.object(password_remover, "verify_password", return_value=False) as verify,
+    ):
+        for headers in (OWN_PASSWORD, ANN_CREDENTIALS, OWN_PASSWORD):
+            await list_forwarded([remover], headers)
+
+    assert verify.call_count == 3
+
+
 async def test_the_checks_of_a_client_are_limited():
     remover = PasswordRemover([ANN_ENTRY])
     await list_forwarded([remover], ANN_CREDENTIALS)
@@ -88,6 +101,7 @@ async def test_a_service_does_not_get_the_password_of_another_on_its_host(option
 
     registry.set_services([shop, other])
     assert (get_chain() is not None) is is_removed
+    assert not collect_host_users([shop, other]).get("other")
     if is_removed:
         assert await list_forwarded(get_chain().request_middleware, ANN_CREDENTIALS) == []
 
