@@ -73,7 +73,7 @@ def observe(world):
     containers = {name: [*engine.running] for name, engine in world.engines.items() if engine.running}
     services = world.controllers.items()
     return {
-        name: (one.published_entry, one.service.desired.deployments) for name, one in services
+        name: (owner.published_entry, owner.service.desired.deployments) for name, owner in services
     }, containers
 
 
@@ -366,3 +366,36 @@ async def test_apply_of_the_repaired_file_ends_its_error(world):
     world.file.write_text(TWO)
     await world.apply(TWO)
     assert await world.get_config_errors() == ""
+
+
+async def test_an_emptied_file_stays_an_error_because_a_start_would_refuse_it(world):
+    await world.start(ONE)
+    assert await load(world, "SIGHUP", "")
+
+    assert (await send(world, "apply", "", "consent=web_process"))[0] == 200
+    assert await world.get_config_errors()
+
+
+async def test_a_start_does_not_ask_again_about_an_unfinished_removal(world, files, monkeypatch):
+    await world.start(ONE + BLOG)
+    files["shop-1"] = [UPLOAD]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ServiceBackend, "stop", lambda *_, **__: asyncio.Event().wait())
+        world.lb.spawn(send(world, "apply", BLOG, "consent=data"))
+        await advance_time(1)
+        assert world.engines["shop"].running
+        await world.lb.kill()
+
+    await world.start(BLOG + "keep-versions = 9\n")
+    await world.settle()
+    assert await world.get_config_errors() == ""
+
+
+async def test_a_start_with_an_edit_does_not_wait_for_a_deployment(world):
+    await world.start(TWO)
+    await world.call("POST", "/shop/deploy", {"image": "shop:2", "bake": 600})
+    await advance_time(10)
+
+    await world.restart("kill", TWO + VARIABLE)
+    assert world.controllers["shop"].service.desired.last_version == 3
