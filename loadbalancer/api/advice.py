@@ -3,7 +3,6 @@
 from collections.abc import Iterable, Sequence
 
 from loadbalancer.api.commands import Command, Message
-from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.problems import Remedy
 
 MOVED_TAG = "image-id"
@@ -96,9 +95,7 @@ def advise_on_drift(
             Message("the image tag now points to another build; to deploy it, run: `", command, "`")
         )
     if EDITED_FOLDER in fields:
-        # `up` takes only named services.
-        is_named = service not in ("", DEFAULT_SERVICE)
-        command = Command("up") if is_named else Command("deploy", ["--folder", "FOLDER"])
+        command = Command("up") if is_project else Command("deploy", ["--folder", "FOLDER"], service)
         problem = "the files in the folder have changed, and the service still runs the earlier copy"
         sentences.append(Message(f"{problem}; to deploy them, run: `", command, "`"))
     return sentences

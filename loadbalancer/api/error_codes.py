@@ -155,6 +155,7 @@ class ErrorCode(StrEnum):
     SERVICE_NOT_STARTED = "service_not_started"
     SERVICE_REQUIRED = "service_required"
     SERVICE_UNAVAILABLE = "service_unavailable"
+    SERVICE_UNPROTECTED = "service_unprotected"
     SHUTTING_DOWN = "shutting_down"
     SINGLE_WRITER = "single_writer"
     START_TIMEOUT = "start_timeout"

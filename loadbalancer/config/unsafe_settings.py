@@ -36,7 +36,7 @@ _DATA_KEYS = ("volume", *DataOptions.model_fields)
 _GUARDED_KEYS = (*_DATA_KEYS, *RESTRICTING_OPTIONS, "admin_token", "metrics_token")
 """The options that must not lose their effect, or show their secret, by standing in the wrong table."""
 
-_CONTROL_VARIABLES = {to_env_name(name): to_key(name) for name in RESTRICTING_OPTIONS}
+CONTROL_VARIABLES = {to_env_name(name): to_key(name) for name in RESTRICTING_OPTIONS}
 """The key for each variable of a control. `LB_ADMIN_TOKEN` is missing, because an application may need it."""
 
 _ALLOW_HEADER = re.compile(r"allow:[A-Z, ]*")
@@ -84,14 +84,12 @@ def describe_swallowed_key(table: object) -> str:
 
 
 def _is_guarded(key: object) -> bool:
-    return key in _CONTROL_VARIABLES or (isinstance(key, str) and resolve_field(key) in _GUARDED_KEYS)
+    return key in CONTROL_VARIABLES or (isinstance(key, str) and resolve_field(key) in _GUARDED_KEYS)
 
 
 def _advise_on_key(key: str) -> str:
-    if key in _CONTROL_VARIABLES:
-        return (
-            f"{key} has no effect in this table; set {_CONTROL_VARIABLES[key]} among the service's own keys"
-        )
+    if key in CONTROL_VARIABLES:
+        return f"{key} has no effect in this table; set {CONTROL_VARIABLES[key]} among the service's own keys"
 
     owner = "the top level" if resolve_field(key) in GLOBAL_OPTIONS else "the service's own keys"
     return (

@@ -19,6 +19,7 @@ The modules, in reading order:
 - `build_variables`: the warning about the variables that a build lacks without `.env`.
 - `file`: reads a project's file, and resolves its paths on the client.
 - `destination`: keeps a destination from inheriting the secrets, data and names of production.
+- `shell_variables`: refuses a protection in a variable that `up` does not read.
 - `dates`: rejects the TOML values that JSON lacks, for `apply` too.
 - `code`: the folder or image of a project's service.
 - `deployment`: the steps of `up`.

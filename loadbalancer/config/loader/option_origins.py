@@ -30,10 +30,11 @@ FOREIGN_NAMES = {
     **dict.fromkeys(("environment", "variables", "vars"), "env"),
     **dict.fromkeys(("cmd", "start", "start_command", "run"), "command"),
     **dict.fromkeys(("instances", "scale", "count"), "replicas"),
+    **dict.fromkeys(("auth", "auth_basic", "password"), "basic_auth"),
     "secrets": "env_file",
     "release": "release_command",
 }
-"""The option for each key that users know from Compose, Kamal, Fly or Heroku."""
+"""The option for each key that users know from Compose, Kamal, Fly, Heroku or nginx."""
 
 
 class SettingsError(BadRequestError):

@@ -308,6 +308,8 @@ class DesiredServiceList(StoredState):
         retired_projects: The project of each retired service that had one. Its versions hold that project's
             secrets.
         retired_origins: The origin of each retired service that had one.
+        retired_controls: The access controls of each retired service that had some, so that it does not
+            return without them unnoticed.
         volume_owners: The project that first wrote to each volume. See `find_volume_owners`.
         state_volume: The ID of the volume that the sample's Compose file had mounted, or "" with any other
             way of starting. See `samples.compose`.
@@ -322,6 +324,7 @@ class DesiredServiceList(StoredState):
     retired: tuple[str, ...] = ()
     retired_projects: dict[str, str] = {}  # noqa: RUF012 (pydantic copies it)
     retired_origins: dict[str, ProjectOrigin] = {}  # noqa: RUF012
+    retired_controls: dict[str, RequestOptions] = Field(default={}, repr=False)
     volume_owners: dict[str, str] = {}  # noqa: RUF012
     state_volume: str = ""
 
@@ -387,11 +390,19 @@ class DesiredServiceList(StoredState):
         projects = {name: project for name, project in self.projects.items() if project and name in names}
         owners = self.owners
         origins = {name: origin for name in projects if (origin := owners[name]["origin"])}
+        controls = self.retired_controls | {
+            entry.name: RequestOptions.model_validate(entry.access)
+            for entry in self.services
+            if entry.name in names
+        }
         return self.model_copy(
             update={
                 "retired": tuple(names),
                 "retired_projects": projects,
                 "retired_origins": origins,
+                "retired_controls": {
+                    name: options for name, options in controls.items() if name in names and options.to_json()
+                },
             }
         )
 

@@ -135,3 +135,24 @@ def test_deploy_asks_on_a_terminal_before_it_ships_the_old_code(lb: LoadBalancer
     with mock.patch.object(keyboard, "isatty", return_value=True), mock.patch.object(sys, "stdin", keyboard):
         assert run(lb, "deploy").error_code is ErrorCode.CONFIRMATION_REQUIRED
         assert_succeeds(run(lb, "deploy --yes"))
+
+
+def test_a_destination_is_told_where_to_write_public(lb: LoadBalancer, shop: Path) -> None:
+    hook = '[service.hook]\nhost = "staging.test"\n'
+    site = f'{SITE}[service.hook]\npath = "/hook"\nstatic = "public"\npublic = true\n'
+    write_files(shop, {"lb.toml": site, "lb.staging.toml": f'{STAGING}allow = "127.0.0.1"\n{hook}'})
+
+    assert_mentions(run(lb, "up --dry-run -d staging").stderr, "public = true", "lb.staging.toml")
+    with (shop / "lb.staging.toml").open("a") as file:
+        file.write("public = true\n")
+    assert_succeeds(run(lb, "up --dry-run -d staging"))
+
+
+def test_up_refuses_a_password_in_a_variable_that_it_does_not_read(lb: LoadBalancer, shop: Path) -> None:
+    variables = {"LB_URL": url_of(lb), "LB_BASIC_AUTH": ANN_ENTRY}
+    refused = loadbalancer("up", env=variables)
+    assert_mentions(refused.stderr, "LB_BASIC_AUTH", "basic-auth")
+    assert (get(lb, "/").status, ANN_ENTRY in refused.stderr) == (404, False)
+
+    write_files(shop, {"lb.toml": f'{SITE}basic-auth = "{ANN_ENTRY}"'})
+    assert_succeeds(loadbalancer("up", env=variables))

@@ -68,6 +68,7 @@ def test_all_fields_are_optional(body: str, asked: DeploymentRequest) -> None:
         ('{"env": ["A"]}', ErrorCode.INVALID_PARAMETER, ["env", "NAME=VALUE"]),
         ('{"env": "A=1"}', ErrorCode.INVALID_PARAMETER, ["env", "NAME=VALUE"]),
         ('{"env": {"A": 1}}', ErrorCode.INVALID_VARIABLE_VALUE, ["env", "A"]),
+        ('{"env": {"LB_ALLOW": "::1"}}', ErrorCode.RESERVED_VARIABLE, ["LB_ALLOW", "allow", "env-file"]),
         ('{"env": {"PORT": "1"}}', ErrorCode.RESERVED_VARIABLE, ["env", "PORT"]),
         ('{"env": {"KEY: 1": null}}', ErrorCode.INVALID_VARIABLE_NAME, ["'KEY'", "NAME=VALUE"]),
         ('{"env": {"": "1"}}', ErrorCode.EMPTY_VARIABLE_NAME, ["env"]),

@@ -2,6 +2,7 @@
 
 import tomllib
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,10 +11,11 @@ from loadbalancer.cli.project.file import read_services
 from loadbalancer.cli.project.lookup import read_project
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import load_configuration
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.settings import Settings
 from loadbalancer.errors import BadRequestError
 from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.plan.checks.access import check_rollback
 from tests.support.folders import write_files
 
 PROGRAM = 'folder = "backend"\ncommand = "true"'
@@ -75,3 +77,20 @@ def test_deploy_adds_no_program_to_a_static_directory():
     request.to_version_request(ServiceSpec(static=(("", "public"),)))
     with pytest.raises(BadRequestError, match="download the code"):
         request.to_version_request(ServiceSpec(static=(("", "."),)))
+
+
+@pytest.mark.parametrize(
+    ("running", "target", "has_web", "costs"),
+    [
+        ("public", ".", True, ["access"]),
+        (".", ".", True, []),
+        ("public", ".", False, []),
+        (".", "a", True, []),
+    ],
+)
+def test_a_rollback_needs_consent_to_publish_the_program_again(running, target, has_web, costs):
+    old, new = (
+        ServiceVersion(number=1, spec=ServiceSpec(static=(("", path),), has_web=has_web))
+        for path in (running, target)
+    )
+    assert [finding.cost for finding in check_rollback(Mock(running=old, target=new))] == costs

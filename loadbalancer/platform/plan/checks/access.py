@@ -6,12 +6,19 @@ deleted one. Or a path moves to another service, which inherits nothing from the
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from fnmatch import fnmatchcase
 
 from loadbalancer.api.findings import Finding, Kind
-from loadbalancer.platform.plan.access_map import Opening, list_protections
+from loadbalancer.config.options.requests import RequestOptions
+from loadbalancer.config.published_directories import contains_own_code
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.platform.plan.access_map import AccessMap, Opening, list_protections
 from loadbalancer.platform.plan.change import ChangePlan, Edit, Trigger
 from loadbalancer.platform.plan.checks.open_services import advise_on_public
+from loadbalancer.platform.plan.facts import Switch
+from loadbalancer.platform.plan.renaming import get_former_name
+from loadbalancer.platform.state.service_list import ServiceEntry
 
 _VARIABLE_ADVICE = "if a variable such as LB_BASIC_AUTH has set it, set that again"
 
@@ -19,7 +26,7 @@ _VARIABLE_ADVICE = "if a variable such as LB_BASIC_AUTH has set it, set that aga
 def check_plan(plan: ChangePlan) -> Iterator[Finding]:
     """Yield a finding for the paths that lose their entry of `private`, or their last protection."""
     addresses: dict[tuple[str, str, str], list[str]] = defaultdict(list)
-    for opening in plan.access_before.find_openings(plan.access_after):
+    for opening in _find_openings(plan):
         if not _is_declared(plan, opening):
             names = opening.closed.entry.name, opening.open.entry.name
             addresses[*names, opening.control.key].append(opening.address)
@@ -34,8 +41,44 @@ def check_plan(plan: ChangePlan) -> Iterator[Finding]:
             remedies += [_VARIABLE_ADVICE] if plan.request.trigger is Trigger.START else []
         else:
             text = f"this change opens {listed}, because it gets those requests without {key} of {old_name}"
-            remedies = [f"unless that is intended, give {new_name} that control too"]
+            remedies = [f"unless that is intended, give {new_name} that control, or a route table with it"]
         yield _make_finding(plan, new_name, text, remedies)
+
+
+def _find_openings(plan: ChangePlan) -> Iterator[Opening]:
+    yield from plan.access_before.find_openings(plan.access_after)
+
+    # A service takes its content to a new address, and brings it back after `down` or under a new name. It is
+    # therefore also compared with what its former controls would protect there.
+    moved = {
+        name: replace(service, entry=service.entry.with_options(controls))
+        for name, service in plan.after.items()
+        if service is not plan.before.get(name) and (controls := _find_former_controls(plan, service.entry))
+    }
+    if moved:
+        yield from AccessMap({**plan.after, **moved}).find_openings(plan.access_after)
+
+
+def _find_former_controls(plan: ChangePlan, entry: ServiceEntry) -> RequestOptions | None:
+    """Return the options with which a service has last served, if it had access controls at other routes."""
+    if (old := plan.before.get(entry.name)) is not None:
+        has_moved = old.entry.access and not old.entry.has_same_routes(entry)
+        return RequestOptions.select(old.entry.options) if has_moved else None
+
+    former, retired = get_former_name(entry), plan.state.retired_controls
+    return retired.get(entry.name) or (retired.get(former.service) if former else None)
+
+
+def check_rollback(switch: Switch) -> Iterator[Finding]:
+    """Yield a finding if `static` would serve the program again, as an earlier release has allowed."""
+    if _publishes_code(switch.target.spec) and not _publishes_code(switch.running.spec):
+        text = f"version {switch.target.number} lets visitors download the code of its program through static"
+        yield Finding(Kind.WARNING, switch.name, text, cost="access")
+
+
+def _publishes_code(spec: ServiceSpec) -> bool:
+    has_program = spec.has_web or bool(spec.processes or spec.cron)
+    return has_program and any(contains_own_code(directory, spec.folder) for _, directory in spec.static)
 
 
 def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:

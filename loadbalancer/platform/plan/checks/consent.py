@@ -12,6 +12,7 @@ from loadbalancer.api.findings import Finding
 from loadbalancer.api.plan import format_note
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.errors import ConflictError
+from loadbalancer.platform.state.config_file import NO_FILE
 
 _ITEM = rf"([^:,]+:)?({'|'.join(COSTS)})"
 
@@ -52,12 +53,13 @@ def describe_refusals(findings: Iterable[Finding], file: str) -> list[Problem]:
         if finding.cost:
             costs.setdefault(finding.service, []).append(finding)
 
+    subject = "the options of `serve`, which has no file" if file == NO_FILE else "it as it is"
     return [
         Problem(
             f"the edit of {service} is refused, and the previous configuration stays: "
             + "; ".join(finding.text for finding in found),
             *dict.fromkeys(remedy for finding in found for remedy in finding.remedies),
-            Remedy("to accept it as it is, run", Command("apply", ["--yes", file])),
+            Remedy(f"to accept {subject}, run", Command("apply", ["--yes", file])),
         )
         for service, found in costs.items()
     ]

@@ -38,7 +38,7 @@ def check_plan(plan: ChangePlan) -> Iterator[Finding]:
     ]
     if refused:
         describe = describe_stored_leaks if plan.request.trigger is Trigger.DEPLOY else describe_leaks
-        raise ConflictError(describe(refused), code=ErrorCode.CONFLICTING_OPTIONS)
+        raise ConflictError(describe(refused), code=ErrorCode.SERVICE_UNPROTECTED)
 
     for name, found in leaks.items():
         if name in subjects or name not in known:
@@ -92,7 +92,7 @@ def describe_leaks(leaks: Iterable[Opening]) -> Problem:
     leaks = sorted(leaks, key=lambda leak: leak.open.entry.name)
     summary = "\n".join(dict.fromkeys(map(_describe_leak, leaks)))
     remedies = [remedy for leak in leaks for remedy in _advise_on_protection(leak)]
-    remedies += (advise_on_public(leak.open.entry) for leak in leaks)
+    remedies += (advise_on_public(leak.open.entry) for leak in leaks if not leak.control.is_private)
     return Problem(summary, *dict.fromkeys(remedies))
 
 
@@ -125,7 +125,9 @@ def _describe_leak(leak: Opening) -> str:
 
 def _advise_on_protection(leak: Opening) -> Iterator[str]:
     name, other, table = leak.open.entry.name, leak.closed.entry, leak.control.path
-    if table in other.options.route and table.startswith(f"{leak.open.route[1]}/"):
+    if leak.control.is_private:
+        yield f'to block that path, add "{table}" to private of {name}; otherwise remove it from {other.name}'
+    elif table in other.options.route and table.startswith(f"{leak.open.route[1]}/"):
         yield f'to protect that path, copy the table route."{table}" from {other.name} to {name}'
     else:
         yield f"to protect {name}, give it allow, basic-auth or forward-auth"

@@ -279,3 +279,42 @@ async def test_an_edit_is_judged_by_the_controls_that_a_rollback_has_left(world)
 
     # The file still has its password, but only the edit would take effect.
     assert "opens site" in await change(world, "apply", SITE)
+
+
+@pytest.mark.parametrize("how", WAYS)
+@pytest.mark.parametrize("control", [PASSWORD, 'private = "/keys"\n', TABLE])
+async def test_a_control_is_not_lost_on_the_way_to_another_host(world, how, control):
+    moved = service_table("site", host="new", bake=0)
+    await start(world, how, OPEN_SITE + control)
+
+    assert "opens new" in await change(world, how, moved)
+    assert not await change(world, how, moved + control)
+
+
+@pytest.mark.parametrize("text", [OPEN_SITE, service_table("store", bake=0) + 'renamed-from = "site"\n'])
+async def test_a_control_is_not_lost_between_down_and_up(world, text):
+    await start(world, "up", SITE)
+    await world.admin_request("DELETE", "/lb/projects/one?services=site")
+    await world.restart("stop", empty=True)
+
+    assert "removes basic-auth" in await change(world, "up", text)
+    assert not await change(world, "up", text + PASSWORD)
+
+
+async def test_forget_ends_the_controls_of_a_service(world):
+    await start(world, "up", SITE)
+    await world.admin_request("DELETE", "/lb/projects/one?services=site")
+    assert (await world.admin_request("DELETE", "/lb/retired/site"))[0] == 200
+
+    assert not await change(world, "up", OPEN_SITE)
+
+
+@pytest.mark.parametrize("keys", ["", PUBLIC])
+async def test_private_is_refused_for_a_path_that_another_service_gets(world, keys):
+    site = OPEN_SITE + 'private = ["/hook/keys", "/**/.git"]\n'
+    await world.start("", empty=True)
+
+    message = await change(world, "up", site + HOOK + keys, "consent=access")
+    assert 'add "/hook/keys" to private of hook' in message
+    assert "public" not in message
+    assert not await change(world, "up", f'{site}{HOOK}{keys}private = "/hook/keys"\n')
