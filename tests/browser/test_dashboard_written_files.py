@@ -83,6 +83,19 @@ async def test_dialog_names_the_data_of_its_replicas(page, lb, button, named, un
     await check_layout_and_accessibility(page)
 
 
+async def test_enter_in_a_field_only_shows_the_button_that_deletes_data(page, lb):
+    await page.set_viewport_size({"width": 390, "height": 800})
+    await open_dashboard(page, lb)
+    await action_button(page, "deploy").click()
+
+    button = page.get_by_role("dialog").locator("button[type=submit]")
+    await expect(button).to_contain_text("and delete data")
+    await page.get_by_label("Image").press("Enter")
+
+    await expect(button).to_be_focused()
+    await expect(button).to_be_in_viewport()
+
+
 async def test_replica_without_data_gets_no_warning(page, lb):
     await open_dashboard(page, lb)
     await page.locator('tr[data-hostname="Server-3"] [data-act=restart]').click()

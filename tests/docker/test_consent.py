@@ -6,7 +6,7 @@ import tomllib
 import pytest
 
 from loadbalancer.api.consent import describe_costs
-from tests.support.consent import CASES
+from tests.support.consent import ALLOW, CASES, ONE
 from tests.support.docker.user_project import DOCKERFILE
 from tests.support.harness import request
 
@@ -53,3 +53,15 @@ def test_a_compose_project_needs_consent(project, name):
     else:
         project.loadbalancer(command, "--yes")
     assert observe() != before
+
+
+def test_a_control_is_not_lost_while_compose_has_the_project_down(project):
+    project.write("Dockerfile", DOCKERFILE)
+    write_project(project, ONE + ALLOW)
+    project.loadbalancer("up")
+    project.compose("down", "--remove-orphans")
+
+    write_project(project, ONE)
+    assert "removes allow" in project.loadbalancer("up", status=1)
+    project.loadbalancer("up", "--yes")
+    assert request(project.port, "GET", "/").status == 200

@@ -58,6 +58,13 @@ export function ask({ title, text, confirm, danger = false, warning = "", mandat
     form.addEventListener("input", update);
     update();
 
+    // Enter in a field must not accept a cost that only the button names, which may be out of view.
+    form.addEventListener("keydown", (event) => {
+      if (event.key !== "Enter" || !(event.target instanceof HTMLInputElement) || !verdict?.consent) return;
+      event.preventDefault();
+      confirmButton.focus();
+    });
+
     let result = null;
     form.addEventListener("submit", () => {
       result = { ...getValues(form), consent: verdict.consent };

@@ -53,7 +53,10 @@ def check_htpasswd_line(line: str) -> str:
             f"has no hash, or its $ signs were expanded as variables (quote it with '); {_GENERATE_HINT}"
         )
     if match is None:
-        raise ValueError(f"does not have a complete bcrypt hash, the only supported kind; {_GENERATE_HINT}")
+        raise ValueError(
+            "does not have a complete bcrypt hash, the only supported kind (in a Compose file, write each $ "
+            f"as $$); {_GENERATE_HINT}"
+        )
 
     if int(match[1]) > MAX_BCRYPT_COST:
         raise ValueError(f"has a hash with cost {match[1]}, but the maximum is {MAX_BCRYPT_COST}")

@@ -49,15 +49,20 @@ class DataInspector:
         self._settings = settings
         self._make_backend = make_backend
 
-    async def inspect(self, entry: ServiceEntry, folder: str, names: Collection[str]) -> ServiceData:
+    async def inspect(
+        self, entry: ServiceEntry, folder: str, names: Collection[str], saved: DesiredService | None = None
+    ) -> ServiceData:
         """Return what becomes of the data if a service gets the options of `entry`.
 
         Args:
             folder: The folder of the requested code, or an empty string until it is uploaded.
             names: All services in the file of `entry`.
+            saved: The state of the service, if it has a version.
         """
         await yield_if_needed()
         if self._settings.effective_backend() != "process":
+            if entry.name not in self._services and saved and (version := saved.expected_version):
+                return ServiceData(seeded=await self._make_backend(entry).inspect_seeded_volumes(version))
             return await self._inspect_volumes(entry, names)
 
         service = await self._find_folders(entry.name)

@@ -123,7 +123,10 @@ class Planner:
         inspector = DataInspector(plan.state, services, self._context.settings, self._make_closed_backend)
         names = {*request.specs, *request.names}
 
-        data = {edit.name: await inspector.inspect(edit.entry, edit.spec.files, names) for edit in plan.edits}
+        data = {
+            edit.name: await inspector.inspect(edit.entry, edit.spec.files, names, edit.observed.desired)
+            for edit in plan.edits
+        }
         for entry, _, _ in plan.removals:
             if entry.name in request.removed:
                 data[entry.name] = await inspector.inspect(entry, "", names)

@@ -32,7 +32,7 @@ from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import FileSource, ServiceSettings, find_route_conflict, is_sample
 from loadbalancer.config.settings import PATH_OPTIONS, Settings
-from loadbalancer.config.values.mounts import list_data_mounts
+from loadbalancer.config.values.mounts import list_data_mounts, parse_mount
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.state.store import StoredState
 from loadbalancer.migrations.formats import Json
@@ -308,8 +308,8 @@ class DesiredServiceList(StoredState):
         retired_projects: The project of each retired service that had one. Its versions hold that project's
             secrets.
         retired_origins: The origin of each retired service that had one.
-        retired_controls: The access controls of each retired service that had some, so that it does not
-            return without them unnoticed.
+        retired_options: The access controls and volumes of each retired service that had any, so that it
+            cannot return without them unnoticed.
         volume_owners: The project that first wrote to each volume. See `find_volume_owners`.
         state_volume: The ID of the volume that the sample's Compose file had mounted, or "" with any other
             way of starting. See `samples.compose`.
@@ -324,7 +324,7 @@ class DesiredServiceList(StoredState):
     retired: tuple[str, ...] = ()
     retired_projects: dict[str, str] = {}  # noqa: RUF012 (pydantic copies it)
     retired_origins: dict[str, ProjectOrigin] = {}  # noqa: RUF012
-    retired_controls: dict[str, RequestOptions] = Field(default={}, repr=False)
+    retired_options: dict[str, ServiceOptions] = Field(default={}, repr=False)
     volume_owners: dict[str, str] = {}  # noqa: RUF012
     state_volume: str = ""
 
@@ -390,18 +390,16 @@ class DesiredServiceList(StoredState):
         projects = {name: project for name, project in self.projects.items() if project and name in names}
         owners = self.owners
         origins = {name: origin for name in projects if (origin := owners[name]["origin"])}
-        controls = self.retired_controls | {
-            entry.name: RequestOptions.model_validate(entry.access)
-            for entry in self.services
-            if entry.name in names
+        kept = self.retired_options | {
+            entry.name: _select_retired_options(entry) for entry in self.services if entry.name in names
         }
         return self.model_copy(
             update={
                 "retired": tuple(names),
                 "retired_projects": projects,
                 "retired_origins": origins,
-                "retired_controls": {
-                    name: options for name, options in controls.items() if name in names and options.to_json()
+                "retired_options": {
+                    name: kept[name] for name in names if name in kept and kept[name].to_json()
                 },
             }
         )
@@ -512,6 +510,12 @@ class DesiredServiceList(StoredState):
                 f"no versions are stored for the service '{name}'; removed services: {retired}",
                 code=ErrorCode.UNKNOWN_SERVICE,
             )
+
+
+def _select_retired_options(entry: ServiceEntry) -> ServiceOptions:
+    # An anonymous volume has gone with its container.
+    volumes = [volume for volume in entry.options.volume if parse_mount(volume).source]
+    return ServiceOptions.model_validate({**entry.access, "volume": volumes})
 
 
 def check_routes(services: Iterable[ServiceEntry], others: Iterable[ServiceEntry]) -> None:

@@ -25,8 +25,7 @@ from loadbalancer.config.values.mounts import Mount, list_data_mounts
 from loadbalancer.fleet.model.update_order import demands_stop_first
 from loadbalancer.fleet.single_writers import IF_SINGLE_WRITER
 from loadbalancer.migrations.compose import find_former_hostname
-from loadbalancer.platform.plan.checks.advice import is_given_up
-from loadbalancer.platform.plan.checks.volumes import describe_detachment, summarize_detachment
+from loadbalancer.platform.plan.checks.advice import describe_detachment, is_given_up, summarize_detachment
 from loadbalancer.platform.state.config_merge import add_deployed_variables
 from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.shared_replicas import restarts_replicas

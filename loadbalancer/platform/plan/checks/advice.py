@@ -3,9 +3,10 @@
 import json
 import shlex
 from collections.abc import Collection, Iterable, Sequence
-from pathlib import PurePath
+from pathlib import PurePath, PurePosixPath
 
 from loadbalancer.api.commands import Command
+from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Remedy
 from loadbalancer.config.values.data_paths import (
     FILE_PREFIX,
@@ -13,6 +14,7 @@ from loadbalancer.config.values.data_paths import (
     is_covered,
     parse_paths,
 )
+from loadbalancer.config.values.mounts import Mount
 from loadbalancer.platform.plan.checks.move_script import format_move
 
 MAX_LISTED_PATHS = 10
@@ -53,6 +55,43 @@ def is_given_up(path: PurePath, disposable: Collection[str]) -> bool:
     It must name exactly that path. A pattern such as `*` was not written with declared data in mind.
     """
     return path in parse_paths(disposable)
+
+
+def summarize_detachment(mount: Mount) -> str:
+    return f"the new version does not mount {mount.describe()}; its data stays on the server"
+
+
+def describe_detachment(
+    name: str,
+    summary: str,
+    mount: Mount,
+    disposable: Collection[str] | None,
+    *,
+    added: Sequence[Mount] = (),
+    is_compose: bool = False,
+) -> Finding:
+    """Return the finding about a mount that a change removes, with the ways to keep its data or give it up.
+
+    Args:
+        disposable: The value of that key, or None if it has no effect on the change.
+        added: The mounts that the change adds.
+    """
+    target = PurePosixPath(mount.target)
+    if is_given_up(target, disposable or ()):
+        return Finding(Kind.NOTICE, name, summary)
+
+    # If the inner volume were mounted again, it would hide what has been written to a wider one.
+    if wider := next((outer for outer in added if PurePosixPath(outer.target) in target.parents), None):
+        remedies = [f"{wider.describe()} takes over {target}; if it lacks any of that data, copy it there"]
+    elif is_compose:
+        remedies = [f"to use that data, mount it at {target} again"]
+    else:
+        value = f"{mount.source}:{mount.target}" if mount.source else mount.target
+        remedies = [f'to use that data, deploy with "{value}" in volume']
+
+    if disposable is not None:
+        remedies.append(advise_on_discarding(disposable, [mount.target], is_compose=is_compose))
+    return Finding(Kind.DETACHES_DATA, name, summary, remedies, cost="data")
 
 
 def advise_on_replaced_link(service: str, path: PurePath, *, is_persistent: bool = False) -> Remedy:

@@ -50,7 +50,7 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_once(open_services.check_plan), _ALL),
     # What an edit does to declared data
     (_each_edit(volumes.check_sharing), _FILE),
-    (_each_edit(volumes.check_seeding), _FILE),
+    (_each_edit(volumes.check_seeding), _ALL),
     (_each_edit(persistent_paths.check_edit), _ALL),
     (_each_edit(renaming.check_edit), _ALL),
     (_each_edit(volumes.check_edit), _ALL),

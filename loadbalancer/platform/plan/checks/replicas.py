@@ -11,6 +11,8 @@ from loadbalancer.platform.plan.change import ChangePlan, Edit
 from loadbalancer.platform.plan.checks.containers import check_containers
 from loadbalancer.platform.plan.facts import Switch
 
+_DEPLOY_FIRST = "this command does not read the file, so deploy such an edit first"
+
 
 def check_written_files(plan: ChangePlan) -> Iterator[Finding]:
     for inspected in plan.facts.containers:
@@ -19,6 +21,8 @@ def check_written_files(plan: ChangePlan) -> Iterator[Finding]:
         is_sample = service is not None and service.spec is not None and runs_only_sample_code(service.spec)
 
         for finding in check_containers(*inspected):
+            if finding.cost and not plan.request.specs:
+                finding = replace(finding, remedies=[*finding.remedies, _DEPLOY_FIRST])
             yield replace(finding, cost=None) if is_sample else finding
 
 

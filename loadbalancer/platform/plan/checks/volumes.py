@@ -1,7 +1,6 @@
 """Finds the steps of a plan that would detach, hide or share a volume. No I/O."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from pathlib import PurePosixPath
 from posixpath import normpath
 
 from loadbalancer.api.commands import Command, Message
@@ -13,7 +12,6 @@ from loadbalancer.config.values.data_paths import (
     FormerName,
 )
 from loadbalancer.config.values.mounts import (
-    Mount,
     list_added_mounts,
     list_data_mounts,
     list_detached_mounts,
@@ -23,22 +21,24 @@ from loadbalancer.config.values.mounts import (
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan import renaming
 from loadbalancer.platform.plan.change import ChangePlan, Edit
-from loadbalancer.platform.plan.checks.advice import advise_on_discarding, is_given_up
+from loadbalancer.platform.plan.checks.advice import describe_detachment, summarize_detachment
 from loadbalancer.platform.plan.facts import ServiceData, Switch
 from loadbalancer.platform.state.service_list import ServiceEntry, describe_owner
 
 
 def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
-    desired, planned = edit.observed.desired, edit.new_spec
+    desired, planned, disposable = edit.observed.desired, edit.new_spec, edit.entry.options.disposable
+    if planned is not None and (retired := plan.state.retired_options.get(edit.name)):
+        yield from check_detached_volumes(
+            edit.name, ServiceSpec(volumes=retired.volume), planned, None, disposable
+        )
     if desired is None or planned is None or (running := desired.expected_version) is None:
         return
 
     # Only `up` restores what a rollback has left out of the file.
     is_own_file = plan.request.project and (edit.previous or edit.entry).project == edit.entry.project
     configured = desired.expected_spec if is_own_file and edit.spec.container_template is None else None
-    yield from check_detached_volumes(
-        edit.name, running.spec, planned, configured, edit.entry.options.disposable
-    )
+    yield from check_detached_volumes(edit.name, running.spec, planned, configured, disposable)
 
 
 def check_switch(switch: Switch) -> Iterator[Finding]:
@@ -99,43 +99,6 @@ def check_seeding(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
                 f"the new version does not mount {mount.describe()}, which has the files in {mount.target}"
             )
             yield describe_detachment(edit.name, summary, mount, edit.entry.options.disposable)
-
-
-def summarize_detachment(mount: Mount) -> str:
-    return f"the new version does not mount {mount.describe()}; its data stays on the server"
-
-
-def describe_detachment(
-    name: str,
-    summary: str,
-    mount: Mount,
-    disposable: Collection[str] | None,
-    *,
-    added: Sequence[Mount] = (),
-    is_compose: bool = False,
-) -> Finding:
-    """Return the finding about a mount that a change removes, with the ways to keep its data or give it up.
-
-    Args:
-        disposable: The value of that key, or None if it has no effect on the change.
-        added: The mounts that the change adds.
-    """
-    target = PurePosixPath(mount.target)
-    if is_given_up(target, disposable or ()):
-        return Finding(Kind.NOTICE, name, summary)
-
-    # If the inner volume were mounted again, it would hide what has been written to a wider one.
-    if wider := next((outer for outer in added if PurePosixPath(outer.target) in target.parents), None):
-        remedies = [f"{wider.describe()} takes over {target}; if it lacks any of that data, copy it there"]
-    elif is_compose:
-        remedies = [f"to use that data, mount it at {target} again"]
-    else:
-        value = f"{mount.source}:{mount.target}" if mount.source else mount.target
-        remedies = [f'to use that data, deploy with "{value}" in volume']
-
-    if disposable is not None:
-        remedies.append(advise_on_discarding(disposable, [mount.target], is_compose=is_compose))
-    return Finding(Kind.DETACHES_DATA, name, summary, remedies, cost="data")
 
 
 def refuse_rollback(switch: Switch) -> Sequence[Finding]:

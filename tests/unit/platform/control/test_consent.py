@@ -8,6 +8,7 @@ import shlex
 import signal
 import tomllib
 from pathlib import PurePath
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -368,6 +369,21 @@ async def test_apply_of_the_repaired_file_ends_its_error(world):
     assert await world.get_config_errors() == ""
 
 
+async def test_a_volume_is_not_lost_between_down_and_up(world):
+    await start(world, "up", ONE + 'volume = ["rows:/data", "/cache"]\n')
+    assert (await world.admin_request("DELETE", "/lb/projects/shop?services=shop"))[0] == 200
+
+    assert (await fetch_plan(world, "up", ONE))["costs"] == ["shop:data"]
+    assert (await fetch_plan(world, "up", ONE + VOLUME))["costs"] == []
+
+
+@pytest.mark.parametrize(("way", "has_hint"), [("restart", True), ("apply", False)])
+async def test_a_command_without_a_file_says_that_an_edit_must_be_deployed(world, files, way, has_hint):
+    await start_case(world, way, CASES["written files"], files)
+    plan = await fetch_plan(world, way, CASES["written files"].after)
+    assert ("deploy such an edit first" in str(plan["notes"])) is has_hint
+
+
 async def test_an_emptied_file_stays_an_error_because_a_start_would_refuse_it(world):
     await world.start(ONE)
     assert await load(world, "SIGHUP", "")
@@ -399,3 +415,11 @@ async def test_a_start_with_an_edit_does_not_wait_for_a_deployment(world):
 
     await world.restart("kill", TWO + VARIABLE)
     assert world.controllers["shop"].service.desired.last_version == 3
+
+
+async def test_a_start_keeps_a_volume_that_only_the_running_version_mounts(world, monkeypatch):
+    await world.start(ONE)
+    monkeypatch.setattr(ServiceBackend, "inspect_seeded_volumes", AsyncMock(return_value=["rows:/data"]))
+
+    assert "rows" in await load(world, "stop", ONE + VARIABLE)
+    assert await load(world, "stop", ONE + VARIABLE + VOLUME) == ""
