@@ -55,13 +55,18 @@ def test_a_compose_project_needs_consent(project, name):
     assert observe() != before
 
 
-def test_a_control_is_not_lost_while_compose_has_the_project_down(project):
+@pytest.mark.parametrize("keeps_versions", [True, False])
+def test_a_control_is_not_lost_while_the_project_is_down(project, keeps_versions):
     project.write("Dockerfile", DOCKERFILE)
     write_project(project, ONE + ALLOW)
     project.loadbalancer("up")
-    project.compose("down", "--remove-orphans")
+    if keeps_versions:
+        project.compose("down", "--remove-orphans")
+    else:
+        project.loadbalancer("down")
 
     write_project(project, ONE)
-    assert "removes allow" in project.loadbalancer("up", status=1)
+    assert "opens the whole site" in project.loadbalancer("up", status=1)
+    assert not project.compose("ps", "--quiet").strip()
     project.loadbalancer("up", "--yes")
     assert request(project.port, "GET", "/").status == 200

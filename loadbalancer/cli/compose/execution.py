@@ -18,6 +18,7 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.containers import run_docker
 from loadbalancer.cli.compose import description
 from loadbalancer.cli.compose.checks import restarts, upgrades
+from loadbalancer.cli.compose.checks.access import list_closed_paths
 from loadbalancer.cli.compose.checks.orphans import Orphan
 from loadbalancer.cli.compose.description import ContainerChange
 from loadbalancer.cli.compose.reading import definitions
@@ -238,7 +239,11 @@ class Execution:
         for change in self._change.webs:
             sent |= templates.get_planned(self._plan, change.web, change.table)
         digest = fingerprint.compute(self._plan, after, sent)
-        write_choices(self._project.name, self._change.choices.model_copy(update={"fingerprint": digest}))
+
+        choices = self._change.choices
+        closed = {web.original_service: list_closed_paths(web.settings) for web in self._plan.webs}
+        update = {"fingerprint": digest, "closed_paths": choices.closed_paths | closed}
+        write_choices(self._project.name, choices.model_copy(update=update))
 
     def _removing_orphans(self, removed: Sequence[Orphan]) -> AbstractContextManager[None]:
         running = {container["Id"] for container in filter(is_running, self._observed.containers)}
@@ -349,11 +354,12 @@ class Execution:
             command = Command("down", [web.web.service])
             raise DetachedError(f"{error}\nTo remove this first version, run: {command}") from None
         except CommandError as error:
-            raise CommandError(
-                f"{error}\n{web.web.service} has no version to fall back on; run `{Command('up')}` again "
-                "after a fix, or return to Compose with: " + self._project.format_command("up", "--detach"),
-                code=error.code,
-            ) from None
+            advice = (
+                f"{web.web.service} has no version to fall back on; run `{Command('up')}` again after a fix"
+            )
+            if not list_closed_paths(web.settings):  # Compose would serve it to everybody.
+                advice += ", or return to Compose with: " + self._project.format_command("up", "--detach")
+            raise CommandError(f"{error}\n{advice}", code=error.code) from None
 
     @contextmanager
     def _replacing(

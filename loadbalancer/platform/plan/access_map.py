@@ -200,29 +200,30 @@ class AccessMap:
         """Yield the paths that an open service has inside a protected one, or without a host beside one."""
         for (host, prefix), inner in self.routes.items():
             entry = inner.entry
-            if entry.options.is_protected or not self.services[entry.name].has_site:
+            if not self.services[entry.name].has_site:
                 continue
 
-            # A route of a wider host belongs to another site if it gets no request for this host.
+            # A route of a wider host belongs to another site if it gets no request for this host. An entry of
+            # `private` for every directory, such as `/**/.git`, is not meant for any path in particular.
             controls = [
                 (control, outer)
                 for outer in self._list_covering(host, prefix)
                 if outer.entry is not entry and self.find(host, outer.route[1]) is outer
                 for control in outer.controls
+                if "*" not in control.path.lstrip("/").partition("/")[0]
             ]
-            protections = [(control, outer) for control, outer in controls if not control.is_private]
-            if self.is_open_on_purpose(entry):
-                protections = []
-            elif not (host or protections) and self._protected_site:
-                protections = [self._protected_site]
 
-            # An entry of `private` that names a path of this service would block nothing.
-            hidden = [
-                (control, outer)
-                for control, outer in controls
-                if control.is_private and control.path.startswith(f"{prefix}/")
-            ]
-            for control, outer in (*protections, *hidden):
+            if entry.options.is_protected or self.is_open_on_purpose(entry):
+                # Neither keeps everybody from a path inside the service, as `private` was meant to.
+                controls = [
+                    (control, outer)
+                    for control, outer in controls
+                    if control.is_private and control.path.startswith(f"{prefix}/")
+                ]
+            elif not host and self._protected_site and all(control.is_private for control, _ in controls):
+                controls.append(self._protected_site)
+
+            for control, outer in controls:
                 yield from _check_control(control, outer, inner, (host, prefix), (self,))
 
     def _list_covering(self, host: str, path: str) -> Iterator[RouteAccess]:

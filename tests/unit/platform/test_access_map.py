@@ -201,7 +201,7 @@ def test_an_open_service_beside_a_protected_one(protected, other, leak):
         ("/app", {"route": {"/app/other": PASSWORD}}, "/app/admin"),
         ("/app/administrator", {}, None),
         ("/old", {}, None),
-        ("/hidden", {}, None),
+        ("/hidden", {}, "/hidden"),
         ("/app", {"route": {"/app/admin": ALLOW}}, None),
         ("/app", {"protected_upstream_paths": ["/app/admin"]}, None),
     ],

@@ -6,6 +6,7 @@ The modules, in reading order:
 - `identity`: compares the project's name and options with those that it runs with.
 - `comparison`: compares mounts, networks and replica counts.
 - `discarded_files`: the files that are lost with a container.
+- `access`: the access controls that are lost through `down`.
 - `mounts`: describes the mounts of services and containers in the same terms.
 - `orphans`: the containers of services that the files no longer have.
 - `unused_sections`: the `x-loadbalancer` sections that have no effect.

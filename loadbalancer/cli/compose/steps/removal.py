@@ -4,7 +4,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.backends.docker import compose_labels
@@ -14,7 +13,7 @@ from loadbalancer.backends.docker.state.store import LABEL_DOCUMENT
 from loadbalancer.backends.docker.volumes.anonymous import find_unnamed_mounts
 from loadbalancer.cli.client import containers as connection
 from loadbalancer.cli.client.containers import LoadBalancerContainer, list_load_balancers, run_docker
-from loadbalancer.cli.compose.checks import discarded_files
+from loadbalancer.cli.compose.checks import access, discarded_files
 from loadbalancer.cli.compose.reading import definitions
 from loadbalancer.cli.compose.reading.choices import ComposeOptions, write_choices
 from loadbalancer.cli.compose.reading.image import ensure_image
@@ -27,8 +26,6 @@ from loadbalancer.cli.compose.steps.builds import remove_previous_tags
 from loadbalancer.cli.compose.steps.shared_ports import SharedPorts
 from loadbalancer.cli.output.consent import Consent
 from loadbalancer.cli.output.messages import print_warning
-from loadbalancer.config.raw_options import has_protection
-from loadbalancer.config.stored_routes import get_routes
 from loadbalancer.fleet.rules.exit_reasons import SIGKILL_EXIT_CODE
 
 
@@ -57,8 +54,11 @@ def take_down(
         for note in _list_discarded_files(project, balancer)
     ]
     notes += _list_anonymous_volumes(project, names)
-    if {*known} - {*names}:
-        notes += filter(None, (_check_protection(project, name) for name in names))
+    # Without the last web service, the project returns to Compose on purpose.
+    for name in names if {*known} - {*names} else ():
+        if project.model["services"].get(name, {}).get("ports"):
+            with suppress(ProjectRefusedError):
+                notes += access.check_removal(name, read_settings(project.model, name))
     consent = Consent(yes=yes)
     consent.review(notes)
 
@@ -123,20 +123,6 @@ def _list_discarded_files(project: ComposeProject, balancer: LoadBalancerContain
         disposable = read_settings(project.model, balancer.web_service).disposable
 
     return discarded_files.check_load_balancer(balancer.url, balancer.web_service, disposable)
-
-
-def _check_protection(project: ComposeProject, web: str) -> PlanNote | None:
-    """Return a question if the next `up` of the other web services would publish a protected one as it is."""
-    if not project.model["services"].get(web, {}).get("ports"):
-        return None
-
-    with suppress(ProjectRefusedError):
-        options = read_settings(project.model, web).options
-        if any(map(has_protection, (options, *get_routes(options).values()))):
-            text = "the next `up` has Compose run it without a load balancer, and so without access controls"
-            remedy = f"to keep it closed, first remove {web} or its `ports` from the files"
-            return Finding(Kind.WARNING, web, text, [remedy], cost="access").to_note()
-    return None
 
 
 def _list_anonymous_volumes(project: ComposeProject, names: Sequence[str]) -> Iterator[PlanNote]:

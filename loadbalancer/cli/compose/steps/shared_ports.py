@@ -25,6 +25,7 @@ from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient, Fields
 from loadbalancer.cli.client.containers import DEFAULT_ENGINE_SOCKET, run_docker
 from loadbalancer.cli.client.ssh import SshDestination
+from loadbalancer.cli.compose.checks.access import list_protected_paths
 from loadbalancer.cli.compose.checks.host_ports import list_published_ports
 from loadbalancer.cli.compose.reading.definitions import PRIVATE_NETWORKS
 from loadbalancer.cli.compose.reading.model import ProjectRefusedError
@@ -330,7 +331,7 @@ def _build_request(server: Server, webs: Iterable[WebPlan], port: int) -> Fields
         # The controls stay with the project, but the server judges its neighbors by them.
         if not saves_earlier_format(server.facts.release):
             options["public"] = web.settings.raw.public
-            service["protected_paths"] = _list_protected_paths(web)
+            service["protected_paths"] = list_protected_paths(web.settings)
         services[_get_service_name(web.fleet)] = service
     return {"file": EXTENSION, "services": services}
 

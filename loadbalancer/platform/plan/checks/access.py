@@ -65,8 +65,8 @@ def _find_former_controls(plan: ChangePlan, entry: ServiceEntry) -> RequestOptio
         has_moved = old.entry.access and not old.entry.has_same_routes(entry)
         return RequestOptions.select(old.entry.options) if has_moved else None
 
-    former, retired = get_former_name(entry), plan.state.retired_options
-    options = retired.get(entry.name) or (retired.get(former.service) if former else None)
+    former = None if entry.name in plan.state.retired else get_former_name(entry)
+    options = plan.state.retired_options.get(former.service if former else entry.name)
     return RequestOptions.select(options) if options else None
 
 

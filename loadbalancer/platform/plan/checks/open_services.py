@@ -30,18 +30,22 @@ def check_plan(plan: ChangePlan) -> Iterator[Finding]:
 
     # To refuse a new control for the sake of a neighbor would leave even more open.
     adds_protection = _adds_protection(plan)
+
+    # If only a rollback has opened a service, its file has nothing to fix.
+    protected = {edit.name for edit in plan.edits if edit.entry.options.is_protected}
     refused = [
         leak
         for name in leaks.keys() & subjects
         for leak in leaks[name]
         if not (adds_protection and _was_open(plan.access_before, leak))
+        and (leak.control.is_private or name not in protected)
     ]
     if refused:
         describe = describe_stored_leaks if plan.request.trigger is Trigger.DEPLOY else describe_leaks
         raise ConflictError(describe(refused), code=ErrorCode.SERVICE_UNPROTECTED)
 
     for name, found in leaks.items():
-        if name in subjects or name not in known:
+        if name in subjects - protected or name not in known:
             problem = describe_leaks(found)
             yield Finding(Kind.WARNING, None, problem.summary, problem.remedies)
 
@@ -62,10 +66,7 @@ def _list_subjects(plan: ChangePlan) -> set[str]:
 
     # A start or SIGHUP has the whole file, whatever the user has edited.
     is_sent = request.trigger in (Trigger.UP, Trigger.APPLY)
-
-    # If only a rollback has opened a service, its file has nothing to fix.
-    edits = (edit for edit in plan.edits if not edit.entry.options.is_protected)
-    return {edit.name for edit in edits if is_sent or edit.change is not None}
+    return {edit.name for edit in plan.edits if is_sent or edit.change is not None}
 
 
 def _adds_protection(plan: ChangePlan) -> bool:

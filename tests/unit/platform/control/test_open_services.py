@@ -309,7 +309,22 @@ async def test_forget_ends_the_controls_of_a_service(world):
     assert not await change(world, "up", OPEN_SITE)
 
 
-@pytest.mark.parametrize("keys", ["", PUBLIC])
+async def test_the_controls_of_a_former_name_count_only_once(world):
+    store = service_table("store", bake=0) + 'renamed-from = "site"\n'
+    for name, text in [("site", SITE), ("store", store)]:
+        await (start(world, "up", text) if name == "site" else change(world, "up", text, "consent=access"))
+        assert (await world.admin_request("DELETE", f"/lb/projects/one?services={name}"))[0] == 200
+
+    assert not await change(world, "up", store)
+
+
+@pytest.mark.parametrize(("keys", "is_refused"), [("", True), (PUBLIC, False), (ALLOW, False)])
+async def test_a_private_path_is_no_place_for_an_open_service(world, keys, is_refused):
+    await world.start("", empty=True)
+    assert bool(await change(world, "up", f'{OPEN_SITE}private = "/hook"\n{HOOK}{keys}')) is is_refused
+
+
+@pytest.mark.parametrize("keys", ["", PUBLIC, ALLOW])
 async def test_private_is_refused_for_a_path_that_another_service_gets(world, keys):
     site = OPEN_SITE + 'private = ["/hook/keys", "/**/.git"]\n'
     await world.start("", empty=True)

@@ -1,0 +1,41 @@
+"""Asks before a web service loses its access controls at a time when no load balancer could refuse that."""
+
+from collections.abc import Collection, Iterator
+
+from loadbalancer.api.findings import Finding, Kind
+from loadbalancer.api.plan import PlanNote
+from loadbalancer.cli.compose.reading.settings import WebSettings
+from loadbalancer.config.raw_options import has_protection
+from loadbalancer.config.stored_routes import get_routes
+from loadbalancer.config.values.route_paths import is_below, normalize_table_name
+
+
+def list_protected_paths(settings: WebSettings) -> list[str]:
+    """Return the path of each protected route table, and `/` if the whole service is protected."""
+    tables = {**get_routes(settings.options), "/": settings.options}
+    return [normalize_table_name(path) for path, table in tables.items() if has_protection(table)]
+
+
+def list_closed_paths(settings: WebSettings) -> tuple[str, ...]:
+    """Like `list_protected_paths`, with the entries of `private`."""
+    return (*list_protected_paths(settings), *settings.raw.private)
+
+
+def check_return(web: str, settings: WebSettings, closed_before: Collection[str]) -> Iterator[PlanNote]:
+    """Yield a question if a web service returns after `down` without a control that it had."""
+    closed = list_closed_paths(settings)
+    opened = [path for path in closed_before if not any(is_below(path, other) for other in closed)]
+    if opened:
+        listed = "the whole site" if "/" in opened else ", ".join(opened)
+        text = f"this change opens {listed}, which had an access control before the project was taken down"
+        yield Finding(
+            Kind.WARNING, web, text, ["unless that is intended, put it back"], cost="access"
+        ).to_note()
+
+
+def check_removal(web: str, settings: WebSettings) -> Iterator[PlanNote]:
+    """Yield a question about the `down` of a web service with `ports`, which Compose would then publish."""
+    if list_closed_paths(settings):
+        text = "the next `up` has Compose run it without a load balancer, and so without access controls"
+        remedy = f"to keep it closed, first remove {web} or its `ports` from the files"
+        yield Finding(Kind.WARNING, web, text, [remedy], cost="access").to_note()
