@@ -70,3 +70,13 @@ def test_a_control_is_not_lost_while_the_project_is_down(project, keeps_versions
     assert not project.compose("ps", "--quiet").strip()
     project.loadbalancer("up", "--yes")
     assert request(project.port, "GET", "/").status == 200
+
+
+def test_an_unfinished_up_records_its_controls(project):
+    project.write("Dockerfile", DOCKERFILE + 'ENTRYPOINT ["false"]\n')
+    write_project(project, ONE + ALLOW)
+    assert "return to Compose" not in project.loadbalancer("up", status=1)
+    project.compose("down", "--remove-orphans")
+
+    write_project(project, ONE)
+    assert "opens the whole site" in project.loadbalancer("up", status=1)

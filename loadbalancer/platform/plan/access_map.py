@@ -218,7 +218,7 @@ class AccessMap:
                 controls = [
                     (control, outer)
                     for control, outer in controls
-                    if control.is_private and control.path.startswith(f"{prefix}/")
+                    if control.is_private and control.path.rstrip("/").startswith(f"{prefix}/")
                 ]
             elif not host and self._protected_site and all(control.is_private for control, _ in controls):
                 controls.append(self._protected_site)

@@ -321,7 +321,7 @@ async def test_the_controls_of_a_former_name_count_only_once(world):
 @pytest.mark.parametrize(("keys", "is_refused"), [("", True), (PUBLIC, False), (ALLOW, False)])
 async def test_a_private_path_is_no_place_for_an_open_service(world, keys, is_refused):
     await world.start("", empty=True)
-    assert bool(await change(world, "up", f'{OPEN_SITE}private = "/hook"\n{HOOK}{keys}')) is is_refused
+    assert bool(await change(world, "up", f'{OPEN_SITE}private = "/hook/"\n{HOOK}{keys}')) is is_refused
 
 
 @pytest.mark.parametrize("keys", ["", PUBLIC, ALLOW])
