@@ -241,7 +241,7 @@ class Execution:
         digest = fingerprint.compute(self._plan, after, sent)
 
         choices = self._change.choices
-        closed = {web.original_service: list_closed_paths(web.settings) for web in self._plan.webs}
+        closed = {web.original_service: list_closed_paths(web.settings.options) for web in self._plan.webs}
         update = {"fingerprint": digest, "closed_paths": choices.closed_paths | closed}
         write_choices(self._project.name, choices.model_copy(update=update))
 
@@ -357,7 +357,7 @@ class Execution:
             advice = (
                 f"{web.web.service} has no version to fall back on; run `{Command('up')}` again after a fix"
             )
-            if not list_closed_paths(web.settings):  # Compose would serve it to everybody.
+            if not list_closed_paths(web.settings.options):  # Compose would serve it to everybody.
                 advice += ", or return to Compose with: " + self._project.format_command("up", "--detach")
             raise CommandError(f"{error}\n{advice}", code=error.code) from None
 

@@ -29,7 +29,8 @@ def add_upgrade_endpoints(app: Quart, control: Control) -> None:
         await control.run(control.upgrade.revert())
         message = (
             "The state of the earlier release is back. Replace this load balancer with that release now.\n"
-            "Until then, it keeps serving, but saves nothing and runs no cron job."
+            "Until then, it keeps serving, but saves nothing and runs no cron job.\n"
+            "That release rejects the key `public`, so first remove it from any file that has it."
         )
 
         # The commands of that release do not look for a generated token.

@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.cli.compose.checks.access import check_removal, check_return, list_closed_paths
+from loadbalancer.cli.compose.checks.access import check_new_load_balancer, check_removal, list_closed_paths
 from loadbalancer.cli.compose.reading.settings import read_settings
 
 SITE = {"allow": "::1"}
@@ -11,7 +11,7 @@ PRIVATE = {"private": "/**/.git"}
 
 
 def read(options):
-    return read_settings({"services": {"web": {}}, "x-loadbalancer": options}, "web")
+    return read_settings({"services": {"web": {}}, "x-loadbalancer": options}, "web").options
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,7 @@ def read(options):
     ],
 )
 def test_a_return_needs_consent_only_if_a_path_opens(before, after, is_asked):
-    notes = check_return("web", read(after), list_closed_paths(read(before)))
+    notes = check_new_load_balancer("web", read(after), list_closed_paths(read(before)))
     assert [note["cost"] for note in notes] == ["access"] * is_asked
 
 

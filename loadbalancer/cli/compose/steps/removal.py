@@ -58,7 +58,7 @@ def take_down(
     for name in names if {*known} - {*names} else ():
         if project.model["services"].get(name, {}).get("ports"):
             with suppress(ProjectRefusedError):
-                notes += access.check_removal(name, read_settings(project.model, name))
+                notes += access.check_removal(name, read_settings(project.model, name).options)
     consent = Consent(yes=yes)
     consent.review(notes)
 

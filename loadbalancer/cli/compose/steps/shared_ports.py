@@ -331,7 +331,7 @@ def _build_request(server: Server, webs: Iterable[WebPlan], port: int) -> Fields
         # The controls stay with the project, but the server judges its neighbors by them.
         if not saves_earlier_format(server.facts.release):
             options["public"] = web.settings.raw.public
-            service["protected_paths"] = list_protected_paths(web.settings)
+            service["protected_paths"] = list_protected_paths(web.settings.options)
         services[_get_service_name(web.fleet)] = service
     return {"file": EXTENSION, "services": services}
 
