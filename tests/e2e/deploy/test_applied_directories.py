@@ -45,14 +45,16 @@ def test_an_edited_folder_is_drift_until_it_is_uploaded(tmp_path: Path) -> None:
     site = write_files(tmp_path / "site", {"index.html": "old"})
     options = 'folder = "site"\nstatic = "."\n'
     with create_server(tmp_path) as lb:
-        assert "loadbalancer up" not in assert_succeeds(apply(lb, tmp_path, options))
+        assert "deploy --folder" not in assert_succeeds(apply(lb, tmp_path, options))
         write_files(site, {"index.html": "new"})
         for edit in ("", "spa = true"):
-            assert "loadbalancer up" in assert_succeeds(apply(lb, tmp_path, options + edit))
+            assert "deploy --folder" in assert_succeeds(apply(lb, tmp_path, options + edit))
         (row,) = describe(lb, "status")["services"]
-        assert (row["drift"], "`loadbalancer up`" in row["drift_advice"][0]) == ([EDITED_FOLDER], True)
+        assert (row["drift"], "deploy --folder" in row["drift_advice"][0]) == ([EDITED_FOLDER], True)
 
-        assert_succeeds(loadbalancer("up", "--config", str(tmp_path / "lb.toml"), "--url", url_of(lb)))
+        assert_succeeds(
+            loadbalancer("deploy", "--folder", str(site), "--service", "shop", "--url", url_of(lb))
+        )
         assert lb.call("GET", "/").body == b"new"
         assert describe(lb, "status")["services"][0]["drift"] == []
 
