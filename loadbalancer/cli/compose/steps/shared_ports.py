@@ -38,9 +38,7 @@ from loadbalancer.cli.follow.verdict import judge_result
 from loadbalancer.cli.output.consent import Consent
 from loadbalancer.cli.server.plan import ServerFacts
 from loadbalancer.cli.server.shell import ServerShell
-from loadbalancer.config.raw_options import RawOptions, has_protection
-from loadbalancer.config.stored_routes import get_routes
-from loadbalancer.config.values.route_paths import normalize_table_name
+from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.migrations.releases import is_upgradable, saves_earlier_format
 from loadbalancer.net.hostnames import is_loopback
 
@@ -334,11 +332,6 @@ def _build_request(server: Server, webs: Iterable[WebPlan], port: int) -> Fields
             service["protected_paths"] = list_protected_paths(web.settings.options)
         services[_get_service_name(web.fleet)] = service
     return {"file": EXTENSION, "services": services}
-
-
-def _list_protected_paths(web: WebPlan) -> list[str]:
-    tables = {**get_routes(web.settings.options), "/": web.settings.options}
-    return [normalize_table_name(path) for path, table in tables.items() if has_protection(table)]
 
 
 def _get_service_name(fleet: str) -> str:
