@@ -26,7 +26,7 @@ def format_item(service: str | None, cost: Cost) -> str:
 def allows_exposure(consent: str) -> bool:
     """Return whether the parameter `consent` lets a protected process listen beyond loopback.
 
-    No plan can foresee that, so the answer to a question about one service does not cover it.
+    No plan can foresee that, so consent for a single service does not cover it.
     """
     return "access" in consent.split(",")
 

@@ -163,7 +163,7 @@ def _list_rollback_writers(
 
 
 def _can_scale(replica_set: ReplicaSet, desired: DesiredService, process: str) -> bool:
-    """Return whether `scale` can set a lasting count now. If it cannot, a refusal would leave no way back."""
+    """Return whether `scale` can set a lasting count now. If not, nothing could lift a refusal."""
     spec = get_spec(desired.current_version)
     if process == WEB and (spec.upstream or replica_set.options.scaling is not None):
         return False
