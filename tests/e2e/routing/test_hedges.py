@@ -58,14 +58,15 @@ def test_proxy_processes_hedge_for_a_stuck_replica_on_probation(tmp_path):
             with suppress(TimeoutError):
                 request(lb.port, "GET", f"/page/{page}?0", timeout=1.5)
 
-        def is_recognized():
+        # The condition `stuck` can appear before the probation, which needs further requests as evidence.
+        def have_responses():
             list(pool.map(give_up_soon, range(30)))
-            return lb.state()["Server-1"]["condition"] == "stuck"
+            return all(future.done() for future in patient)
 
         with ThreadPoolExecutor(40) as pool:
             patient = [pool.submit(lb.call, "GET", f"/page/{page}?0") for page in range(10)]
             eventually(lambda: lb.state()["Server-1"]["in_flight"], "a request waits on the stuck replica")
-            eventually(is_recognized, "the replica counts as stuck")
+            eventually(have_responses, "the waiting requests have their responses")
 
             # Without `hedge-after`, only a probation sends a waiting request to the other replica.
             assert [future.result().status for future in patient] == [200] * 10
