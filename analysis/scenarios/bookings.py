@@ -59,7 +59,7 @@ async def run(options: ScenarioOptions) -> dict[str, Any]:
             "CONFIRMATION_TRIES": "12",
             "REQUEST_LOG": "off",
         }
-        serve_options = ("--hash-on", "path", *options.options)
+        serve_options = ("--hash-on", "path", "--retry-on", "idempotency-key", *options.options)
         system = await stack.enter_async_context(
             run_system("process", options.replicas, serve_options, environment)
         )

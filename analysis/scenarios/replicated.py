@@ -17,7 +17,7 @@ from analysis.scenarios.workload import OTHER_VERSIONS, UNFINISHED_DEPLOYMENTS
 CONVERGENCE_TIMEOUT_SECONDS = 60.0
 """How long the replicas may take to converge after the last write. A replica may still be starting."""
 
-OPTIONS = ("--members-path", "/cluster/members", "--private", "/cluster")
+OPTIONS = ("--members-path", "/cluster/members", "--private", "/cluster", "--retry-on", "idempotency-key")
 """The options that make the load balancer send the member list to the replicas."""
 TOKEN_PREFIX = "FLEET_TOKEN="  # noqa: S105
 

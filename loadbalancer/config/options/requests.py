@@ -23,7 +23,7 @@ from loadbalancer.config.values.types import (
     LoadFactor,
     OptionalPrefix,
     PathPatterns,
-    RetryStatuses,
+    RetryConditions,
     Seconds,
     SecondsOrZero,
     ShortSeconds,
@@ -207,13 +207,13 @@ class RequestOptions(MiddlewareOptions, OptionGroup):
     )
 
     retry_on: Annotated[
-        RetryStatuses,
+        RetryConditions,
         Guide("guides/health-checks.md#keep-serving-through-failures"),
     ] = Field(
         "",
         description="If a replica responds with one of these statuses, from 500 to 599, the request tries "
-        "one more replica. The request must be safe to repeat, as a GET is, or have an `Idempotency-Key` "
-        "header.",
+        "one more replica. The request must be safe to repeat, as a GET is. Add `idempotency-key` if your "
+        "application recognizes duplicates by that header, which then makes any request safe to repeat.",
         examples=["retry-on = [502, 503]"],
     )
 

@@ -274,8 +274,8 @@ def _relay_or_hold(
 
     _accept_head(attempt, head, chunk)
 
-    # A replica that declines a request has not processed it. Its response is relayed only if no other replica
-    # can take the request at once.
+    # If a replica declines an idempotent request, its response is relayed only if no other replica can take
+    # the request at once.
     if chunk.is_declined and (other := _pick_after_decline(attempt)) is not None:
         return other
 
@@ -385,9 +385,9 @@ def _is_safe_to_retry(session: DownstreamSession, error: UpstreamError) -> bool:
     is_replayable = session.body is None or session.body.is_replayable
     return can_retry(
         error,
-        idempotent=session.request.is_idempotent,
+        idempotent=session.is_idempotent,
         is_body_replayable=is_replayable,
-        may_run_late=session.request.may_run_late,
+        may_run_late=session.may_run_late,
     )
 
 
@@ -423,7 +423,7 @@ def _pick_after_decline(attempt: Attempt) -> Upstream | None:
     Return None if the request may not be retried or no other upstream is available right now.
     """
     session, retry_state = attempt.session, attempt.retry_state
-    if session.body is not None and not session.body.is_replayable:
+    if not session.is_idempotent or (session.body is not None and not session.body.is_replayable):
         return None
 
     error = UpstreamDeclinedError("the replica is unavailable")

@@ -1,8 +1,10 @@
 """The retry policy: which failed requests may be sent to another replica, and how many retries are allowed.
 
 A request can be retried if none of it was sent, or if it is idempotent and its body can be replayed. A
-request counts as idempotent if it has an idempotent method (RFC 9110, section 9.2.2) or an `Idempotency-Key`
-header. A server that recognizes the key does not repeat the work (draft-ietf-httpapi-idempotency-key-header).
+request counts as idempotent if it has an idempotent method (RFC 9110, section 9.2.2), or an `Idempotency-Key`
+header that its service honors (draft-ietf-httpapi-idempotency-key-header). The header alone proves nothing,
+because client libraries also send it to applications that ignore it.
+
 A budget limits the retries of requests that a replica has accepted, so that retries do not worsen an
 overload.
 """

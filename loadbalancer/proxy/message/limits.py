@@ -6,7 +6,7 @@ from typing import Self
 from mypy_extensions import mypyc_attr
 
 from loadbalancer.config.settings import Settings
-from loadbalancer.config.values.types import parse_retry_statuses
+from loadbalancer.config.values.types import parse_retry_on
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -48,6 +48,7 @@ class ProxyLimits:
         buffering: The value of `--buffering`.
         reuses_connections: Whether an HTTP/1.1 connection to a replica may carry more than one request.
         retry_on: The response statuses after which a request tries another replica.
+        honors_idempotency_key: Whether the service applies requests with the same `Idempotency-Key` once.
         hedge_after: Seconds after which a read is also sent to a second replica, or 0 for never.
     """
 
@@ -69,10 +70,12 @@ class ProxyLimits:
     buffering: str = "auto"
     reuses_connections: bool = True
     retry_on: tuple[int, ...] = ()
+    honors_idempotency_key: bool = False
     hedge_after: float = 0.0
 
     @classmethod
     def from_settings(cls, settings: Settings) -> Self:
+        retry_statuses, honors_idempotency_key = parse_retry_on(settings.retry_on)
         return cls(
             max_head=settings.max_head,
             max_headers=settings.max_headers,
@@ -91,6 +94,7 @@ class ProxyLimits:
             max_client_connections=settings.max_client_connections,
             buffering=settings.buffering,
             reuses_connections=settings.connection_reuse == "on",
-            retry_on=parse_retry_statuses(settings.retry_on),
+            retry_on=retry_statuses,
+            honors_idempotency_key=honors_idempotency_key,
             hedge_after=settings.hedge_after,
         )

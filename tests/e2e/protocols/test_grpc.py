@@ -32,7 +32,7 @@ def log(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def lb(lane: str, log: Path) -> Iterator[LoadBalancer]:
     options = ("--lane", lane, *H2C, "--env", f"GRPC_LOG={log}", "--policy", "round-robin")
     # Tests that provoke errors must not take a replica out of rotation for the tests that follow.
-    with LoadBalancer(*options, "--eject-after", "0", replicas=2) as running:
+    with LoadBalancer(*options, "--retry-on", "idempotency-key", "--eject-after", "0", replicas=2) as running:
         yield running
 
 
@@ -174,7 +174,7 @@ def test_killed_replica_loses_no_idempotent_call() -> None:
                 except grpc.RpcError as error:
                     failed[name].append(error.code())
 
-    with LoadBalancer(*H2C, "--policy", "round-robin", replicas=2) as lb:
+    with LoadBalancer(*H2C, "--retry-on", "idempotency-key", "--policy", "round-robin", replicas=2) as lb:
         threads = [threading.Thread(target=ask, args=(lb.port, name)) for name in failed]
         for thread in threads:
             thread.start()

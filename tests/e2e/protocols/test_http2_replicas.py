@@ -35,7 +35,9 @@ def charged(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def lb(charged: Path) -> Iterator[LoadBalancer]:
     """The replicas become healthy only if a 70,000-byte health check response is accepted."""
     command = ("--command", replica_command("http2_outcomes"), "--env", f"CHARGED={charged}")
-    with LoadBalancer("--upstream-protocol", "h2c", *command, replicas=2) as running:
+    with LoadBalancer(
+        "--upstream-protocol", "h2c", *command, "--retry-on", "idempotency-key", replicas=2
+    ) as running:
         yield running
 
 

@@ -27,7 +27,9 @@ NAMES = ("Server-1", "Server-2", "Server-3")
 
 @pytest.fixture(scope="module", params=VARIANTS)
 def lb(request: pytest.FixtureRequest) -> Iterator[LoadBalancer]:
-    with LoadBalancer(*OPTIONS, *VARIANTS[request.param], replicas=3) as running:
+    with LoadBalancer(
+        *OPTIONS, *VARIANTS[request.param], "--retry-on", "idempotency-key", replicas=3
+    ) as running:
         if request.param == "workers":
             running.wait_for(LogCode.WORKERS_READY)
         yield running

@@ -44,10 +44,15 @@ def test_compose_passes_on_every_setting(file, settings, omitted):
     assert {name.lower() for name in passed} == set(settings.model_fields) - omitted
 
 
-@pytest.mark.parametrize("service", ["likes", "ratings"])
-def test_refusals_are_retried_with_and_without_compose(service):
-    assert tomllib.loads((SERVER / service / "fleet.toml").read_text())["retry-on"] == [503]
-    assert "LB_RETRY_ON=503" in (SERVER / service / "fleet.env").read_text().splitlines()
+@pytest.mark.parametrize(
+    ("service", "retry_on"),
+    [("likes", "503,idempotency-key"), ("ratings", "503,idempotency-key"), ("bookings", "idempotency-key")],
+)
+def test_updates_are_retried_with_and_without_compose(service, retry_on):
+    options = tomllib.loads((SERVER / service / "fleet.toml").read_text())
+    assert Settings(retry_on=options["retry-on"]).retry_on == retry_on
+    for file in (SERVER / service).glob("*.env"):
+        assert f"LB_RETRY_ON={retry_on}" in file.read_text().splitlines()
 
 
 def test_compose_starts_ratings_with_the_bundled_films():

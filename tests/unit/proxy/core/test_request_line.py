@@ -133,7 +133,7 @@ def test_rejects_an_incomplete_request_line(head):
 async def test_unknown_method_is_repeated_only_where_post_is(headers, response):
     attempts = {}
     for method in (b"POST", b"LIST"):
-        async with proxy_rig(2, retry_on=[503]) as rig:
+        async with proxy_rig(2, retry_on=[503, "idempotency-key"]) as rig:
             _, heads = await send(rig, method + b" /a", headers=headers, response=response)
         attempts[method] = len(heads)
 

@@ -8,10 +8,7 @@ from loadbalancer.errors import (
     UpstreamTimeoutError,
 )
 from loadbalancer.proxy.dispatch.retry import RetryBudget, can_retry
-from loadbalancer.proxy.message.header_forwarding import IDEMPOTENT_METHODS
-from loadbalancer.proxy.message.raw_head import Header, format_headers
 from tests.support.proxy.dispatch_rig import count_withdrawals
-from tests.support.proxy.rig import parse_request
 
 
 @pytest.mark.parametrize("idempotent", [True, False])
@@ -31,22 +28,6 @@ def test_sent_request_is_retryable_only_if_idempotent(idempotent: bool) -> None:
 @pytest.mark.parametrize("error", [UpstreamError("garbage"), UpstreamTimeoutError("silence")])
 def test_no_retry_after_response_or_timeout(error: UpstreamError) -> None:
     assert not can_retry(error, idempotent=True, is_body_replayable=True)
-
-
-def is_idempotent(method: bytes, headers: list[Header]) -> bool:
-    return parse_request(
-        b"%b / HTTP/1.1\r\nHost: x\r\n%b\r\n" % (method, format_headers(headers))
-    ).is_idempotent
-
-
-def test_idempotent_by_method_or_key() -> None:
-    key = [(b"idempotency-key", b"8e03978e")]
-    assert all(is_idempotent(method, []) for method in IDEMPOTENT_METHODS)
-    for method in (b"POST", b"PATCH", b"LOCK"):
-        assert is_idempotent(method, key)
-        assert not is_idempotent(method, [])
-        assert not is_idempotent(method, [(b"idempotency-key", b" ")]), "an empty key is no key"
-        assert not is_idempotent(method, [(b"idempotency_key", b"8e03978e")])
 
 
 class ManualClock:

@@ -89,6 +89,28 @@ async def test_half_of_the_budget_is_left_for_dropped_connections():
         assert dispatcher.try_spend_retry()
 
 
+@pytest.mark.parametrize("failure", ["crash", "status"])
+@pytest.mark.parametrize(
+    ("retry_on", "header", "attempts"),
+    [
+        ([503, "Idempotency-Key"], b"Idempotency-Key: 1", 2),
+        ([503], b"Idempotency-Key: 1", 1),
+        ([503, "idempotency-key"], b"Idempotency-Key: ", 1),
+        ([503, "idempotency-key"], b"Idempotency_Key: 1", 1),
+    ],
+)
+async def test_post_is_repeated_only_with_a_key_that_its_service_honors(failure, retry_on, header, attempts):
+    async with proxy_rig(2, retry_on=retry_on) as rig:
+        await send(rig, b"POST / HTTP/1.1\r\nHost: shop\r\n%b\r\n\r\n" % header)
+        if failure == "crash":
+            rig.upstream_transports[0].disconnect()
+            await rig.settle()
+        else:
+            await respond(rig, UNAVAILABLE)
+
+        assert len(rig.upstream_transports) == attempts
+
+
 @pytest.mark.parametrize("value", ["502, 503", [502, 503], ["502", "503"]])
 def test_statuses_are_text_or_a_list(value):
     assert ProxyLimits.from_settings(Settings.model_validate({"retry_on": value})).retry_on == (502, 503)
