@@ -47,3 +47,6 @@ PREDECESSOR_VARIABLE = "LOADBALANCER_PREDECESSOR"
 
 RELAYED_PORTS_VARIABLE = "LOADBALANCER_RELAYED_PORTS"
 """The environment variable in which `up` lists the ports for `net.relay`, separated by spaces."""
+
+OTLP_HEADERS_VARIABLE = "OTEL_EXPORTER_OTLP_HEADERS"
+"""The standard environment variable for a collector's headers, such as a token: `name=value,name=value`."""

@@ -10,6 +10,7 @@ The modules, in reading order:
 - `tcp_transport`: reads and writes such a socket for an asyncio protocol, and finishes or fails it.
 - `tls_transport`: TLS on top of a TCP transport, for clients and upstreams.
 - `upstream_tls`: opens connections to upstreams, and verifies their certificates.
+- `egress`: chooses the forward proxy for a webhook or a collector.
 - `handshake_queue`: paces the TCP handshakes with an upstream, whose listen backlog may be small.
 - `relay`: passes the other TCP ports of a Compose service on to a replica.
 - `loop_detection`: recognizes requests that return to the load balancer.

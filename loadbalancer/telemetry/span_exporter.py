@@ -26,6 +26,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import ResourceSpans, ScopeSpans
 from yarl import URL
 
 from loadbalancer import __version__
+from loadbalancer.api.defaults import OTLP_HEADERS_VARIABLE
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.telemetry.request_record import RequestRecord
 from loadbalancer.telemetry.spans import SpanBuilder, encode_attributes, encode_field
@@ -58,9 +59,6 @@ RETRYABLE_STATUSES = frozenset({429, 502, 503, 504})
 REQUEST_TIMEOUT_SECONDS = 10.0
 """Timeout for one export attempt."""
 
-HEADERS_VARIABLE = "OTEL_EXPORTER_OTLP_HEADERS"
-"""The standard environment variable for extra headers, such as a token: `name=value,name=value`."""
-
 TRACES_PATH = "/v1/traces"
 """The traces path, relative to the base URL (OTLP Specification 1.9, "OTLP/HTTP Request")."""
 
@@ -92,6 +90,7 @@ class SpanExporter:
         clock: The clock that the records use.
         rng: Generates span IDs.
         initial_backoff: Seconds before the first retry.
+        proxy: The URL of a forward proxy.
     """
 
     def __init__(
@@ -101,8 +100,10 @@ class SpanExporter:
         clock: Callable[[], float],
         rng: random.Random,
         initial_backoff: float = INITIAL_BACKOFF_SECONDS,
+        proxy: str | None = None,
     ) -> None:
         self._url = build_traces_url(endpoint)
+        self._proxy = proxy
         self._wall_clock = wall_clock
         self._clock = clock
         self._rng = rng
@@ -132,7 +133,7 @@ class SpanExporter:
         """Export spans until cancelled. It is safe to call this again after a failure."""
         headers = {
             "User-Agent": f"loadbalancer/{__version__}",
-            **_parse_headers(os.environ.get(HEADERS_VARIABLE, "")),
+            **_parse_headers(os.environ.get(OTLP_HEADERS_VARIABLE, "")),
             "Content-Type": "application/x-protobuf",
         }
 
@@ -226,7 +227,7 @@ class SpanExporter:
         try:
             async with (
                 asyncio.timeout(REQUEST_TIMEOUT_SECONDS),
-                session.post(self._url, data=data, allow_redirects=False) as response,
+                session.post(self._url, data=data, proxy=self._proxy, allow_redirects=False) as response,
             ):
                 if 200 <= response.status < 300:
                     result = ExportTraceServiceResponse()

@@ -24,10 +24,10 @@ from loadbalancer.util.printable import make_printable
 
 # `ssh` may pass the names on to a shell, in a ProxyCommand, so they must not have special characters.
 _DESTINATION = re.compile(
-    r"(?:(?P<user>\w[\w.-]*)@)?(?P<host>\w[\w.-]*|\[[0-9a-fA-F:.]+\])(?::(?P<port>\d{1,5}))?", re.ASCII
+    r"(?:(?P<user>\w[\w.@-]*)@)?(?P<host>\w[\w.-]*|\[[0-9a-fA-F:.]+\])(?::(?P<port>\d{1,5}))?", re.ASCII
 )
 
-_BARE_IPV6_DESTINATION = re.compile(r"(?P<user>[^@]*@)?(?P<host>[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:.]*)")
+_BARE_IPV6_DESTINATION = re.compile(r"(?P<user>.*@)?(?P<host>[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:.]*)")
 
 # `ssh` exits with 255 whether the network or the login has failed, so only its text tells them apart.
 # OpenSSH does not translate that text.
@@ -56,7 +56,7 @@ class SshDestination:
         if bare := _BARE_IPV6_DESTINATION.fullmatch(text):
             text = bare.expand(r"\g<user>[\g<host>]")
 
-        match = _DESTINATION.fullmatch(text.removeprefix(SSH_SCHEME).rstrip("/"))
+        match = _DESTINATION.fullmatch(text.removeprefix(SSH_SCHEME).rstrip("/").replace("%40", "@"))
         if match is None or not 0 < int(match["port"] or 22) < 65536:
             raise CommandError(  # The text is not quoted, because it may contain a password.
                 "the SSH address is invalid; write it as ssh://USER@HOST or ssh://USER@HOST:PORT",
@@ -106,8 +106,10 @@ def _log_in(destination: SshDestination) -> tuple[str, ...]:
         errors.seek(0)
         reason = make_printable(" ".join(errors.read().decode(errors="replace").split()))
     if status:
+        # In a URL, `ssh` ends the user's name at its first @.
+        url = SSH_SCHEME + str(destination).replace("@", "%40", destination.user.count("@"))
         raise AdminUnavailableError(
-            f"cannot log in to {destination} ({reason}); check that `ssh {SSH_SCHEME}{destination}` works"
+            f"cannot log in to {destination} ({reason}); check that `ssh {url}` works"
         )
     return command
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Any
 
-from loadbalancer.api.defaults import ENV_PREFIX
+from loadbalancer.api.defaults import ENV_PREFIX, OTLP_HEADERS_VARIABLE
 from loadbalancer.cli.address import SERVER_SOCKET
 from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.config.services import Configuration
@@ -19,6 +19,8 @@ from loadbalancer.config.settings import SECRET_OPTIONS, SERVICE_ENV_PREFIX, to_
 from loadbalancer.util.systemd import STOP_TIMEOUT_SECONDS, UNIT_VARIABLE
 
 ENV_FILE_PATH = "/etc/loadbalancer.env"
+
+_PROXY_VARIABLES = ("HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy")
 
 INHERITED_VARIABLES = (
     "PATH",
@@ -28,9 +30,10 @@ INHERITED_VARIABLES = (
     "XDG_STATE_HOME",
     "DOCKER_HOST",
     "DOCKER_CONFIG",
+    *_PROXY_VARIABLES,
 )
 """Environment variables that are copied from the shell into the unit. The load balancer needs them to find
-programs, its saved state and the Docker Engine.
+programs, its saved state, the Docker Engine and a forward proxy.
 """
 
 _UNIT_TEMPLATE = """\
@@ -92,7 +95,7 @@ class SystemdUnit:
         """
         names = {to_env_name(name) for name in SECRET_OPTIONS - {"env"} if self.options.get(name)}
         names.update(name for name in RawOptions(self.options).env or () if name in self.environ)
-        names.update(name for name, value in self.environ.items() if value and _is_secret(name))
+        names.update(name for name, value in self.environ.items() if value and _is_secret(name, value))
         return sorted(names)
 
     def list_warnings(self) -> Iterator[str]:
@@ -147,10 +150,12 @@ class SystemdUnit:
                     yield f"{to_option_name(name)} {_quote(str(value)).replace('$', '$$')}"
 
 
-def _is_secret(variable: str) -> bool:
+def _is_secret(variable: str, value: str) -> bool:
+    if variable in _PROXY_VARIABLES:
+        return "@" in value
     if variable.startswith(SERVICE_ENV_PREFIX):
         return variable.endswith(tuple(f"_{name.upper()}" for name in SECRET_OPTIONS))
-    return variable in map(to_env_name, SECRET_OPTIONS)
+    return variable in (OTLP_HEADERS_VARIABLE, *map(to_env_name, SECRET_OPTIONS))
 
 
 def _quote(argument: str) -> str:

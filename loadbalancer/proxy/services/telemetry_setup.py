@@ -51,9 +51,11 @@ async def open_request_recorder(settings: GlobalOptions) -> AsyncIterator[Reques
             _start_task(SupervisedTask(partial(file.run, log.format_pending), "access log"), stack)
         if settings.otlp:
             # Imported lazily, so that Protobuf is loaded only if tracing is enabled.
+            from loadbalancer.net.egress import find_proxy
             from loadbalancer.telemetry.span_exporter import SpanExporter
 
-            spans = SpanExporter(settings.otlp, wall_time, precise_time, new_rng())
+            proxy = find_proxy(settings.otlp)
+            spans = SpanExporter(settings.otlp, wall_time, precise_time, new_rng(), proxy=proxy)
             _start_task(SupervisedTask(spans.run, "traces"), stack)
             stack.push_async_callback(spans.flush, TRACE_FLUSH_SECONDS)
         yield RequestRecorder(log, spans) if log is not None or spans is not None else None

@@ -25,6 +25,22 @@ def test_secrets_go_to_environment_file() -> None:
     assert "KEY=…, LB_ADMIN_TOKEN=…, LB_SERVICE_API_ENV=…, LB_WEBHOOK=…" in made.stderr
 
 
+def test_keeps_the_variables_of_a_collector_and_a_forward_proxy() -> None:
+    env = {
+        "OTEL_EXPORTER_OTLP_HEADERS": "authorization=sesame",
+        "HTTPS_PROXY": "http://me:sesame@proxy.example:3128",
+        "https_proxy": "http://proxy.example:3128",
+        "NO_PROXY": "a.example",
+    }
+    made = loadbalancer("unit", env=env)
+
+    assert "sesame" not in made.stdout + made.stderr
+    assert "HTTPS_PROXY=…, OTEL_EXPORTER_OTLP_HEADERS=…" in made.stderr
+    assert {f"Environment={name}={env[name]}" for name in ("https_proxy", "NO_PROXY")} <= {
+        *made.stdout.split()
+    }
+
+
 def test_warns_about_fresh() -> None:
     assert "--fresh" in loadbalancer("unit", "--fresh").stderr
 

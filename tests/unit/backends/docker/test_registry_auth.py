@@ -42,7 +42,8 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     monkeypatch.setattr(registry_auth, "HELPER_TIMEOUT_SECONDS", WAIT_TIMEOUT)
-    logins = {"registry.example": {"auth": ANNE}, "https://index.docker.io/v1/": {"identitytoken": "t1"}}
+    logins = {"https://registry.example": {"identitytoken": "outdated"}}
+    logins |= {"registry.example": {"auth": ANNE}, "https://index.docker.io/v1/": {"identitytoken": "t1"}}
     file = tmp_path / "config.json"
     file.write_text(json.dumps({"auths": logins, "credHelpers": {"vault.example:5000": "vault"}}))
     return file
