@@ -6,6 +6,7 @@
     NAME.index              the stamps of its files; see `folders.index`
     NAME.shared             exists while the folder's files may be hard links into contents/
     NAME.built              was written when the commands that prepare the folder ended
+    NAME.startup            the digests of the files that were written until a process first became ready
 
 `persistent_paths`, `data_merge` and `backends.process.package_managers` describe the other files.
 
@@ -257,6 +258,7 @@ class FolderStore:
             self.root / f"{name}.constraints",
             self.root / f"{name}.linked",
             self.root / f"{name}.merged",
+            self.root / f"{name}.startup",
             *(self.root / f"{name}{suffix}" for suffix in OBSOLETE_SUFFIXES),
             self._get_manifest_path(name),
             self._get_index_path(name),

@@ -238,6 +238,7 @@ class PathStatus(TypedDict):
     """A file in a container. `mode` has the bits of Go's `FileMode`, which are not those of POSIX."""
 
     mode: int
+    mtime: str
     linkTarget: NotRequired[str]
 
 

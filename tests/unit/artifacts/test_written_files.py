@@ -36,8 +36,8 @@ async def test_databases_and_uploads_are_data(tmp_path: Path, file: str, entry: 
 async def test_generated_files_and_logs_are_not_named(tmp_path: Path) -> None:
     files = """
         app.log app.log.1 nohup.out logs/access server.pid celerybeat-schedule.db tmp/x.png .cache/x.db
-        static/bundle.js static/site.css.map static/manifest.json sitemap.xml generated/report.pdf
-        build/static/media/logo.png storage/logs/app storage/framework/cache/x __pycache__/app.pyc
+        static/bundle.js static/site.css.map static/manifest.json sitemap.xml
+        storage/logs/app storage/framework/cache/x __pycache__/app.pyc
     """
     folders = VersionFolders(tmp_path)
     data = await folders.compare(await folders.serve(dict.fromkeys(files.split(), "written"), CODE), [])
@@ -72,7 +72,7 @@ async def test_static_directory_holds_generated_files_but_may_hold_uploads(tmp_p
     folders = VersionFolders(tmp_path)
     running = await folders.serve({"public/admin/icon.png": "", "public/uploads/7.png": ""})
     data = await folders.manager.compare_data(running, "", DataRules(static=["public"]))
-    assert (data.written, data.unknown) == (("public/uploads/",), ())
+    assert (data.written, data.unknown) == (("public/uploads/",), ("public/admin/",))
 
 
 async def test_write_to_a_journal_counts_for_its_database(tmp_path: Path) -> None:

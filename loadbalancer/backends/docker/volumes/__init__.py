@@ -7,6 +7,7 @@ The modules, in reading order:
 - `copy`: copies anonymous volumes to the container that replaces the load balancer.
 - `writable_layer`: copies a replica's other files to that container.
 - `written_files`: finds the data that a container has written outside its named volumes.
+- `startup`: records when a container first became ready.
 - `named`: creates, finds and removes named volumes.
 - `directories`: copies whole directories of containers into a volume.
 - `seeding`: starts a new named volume with the replicas' files.

@@ -9,6 +9,7 @@ container that has written only generated files needs no archive.
 import asyncio
 import io
 import tarfile
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
@@ -22,7 +23,7 @@ from loadbalancer.artifacts.folders.file_kinds import FileKind
 from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.client import engine_call, ignore_not_found
 from loadbalancer.backends.docker.engine_types import ContainerDetails
-from loadbalancer.backends.docker.volumes.writable_layer import ChangeKind, list_changes
+from loadbalancer.backends.docker.volumes.writable_layer import READY_MARKER, ChangeKind, list_changes
 from loadbalancer.config.values.data_paths import is_covered, is_disposable
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules, WrittenFile
@@ -32,6 +33,9 @@ INSPECTION_TIMEOUT_SECONDS = 30.0
 
 MAX_READ_FILES = 20
 """The number of changed paths that are read. The others count as regular files of their name's kind."""
+
+MAX_READ_DIRECTORIES = 3
+"""The number of directories that are read whole, if there are more paths than that."""
 
 FILE_ARCHIVE_BYTES = 8 * 1024
 DIRECTORY_ARCHIVE_BYTES = 8 * 1024 * 1024
@@ -60,6 +64,14 @@ class ContainerReader(Protocol):
         Return None if the path may exist, but could not be read.
         """
 
+    async def read_exact_time(self, path: PurePath) -> float | None:
+        """Return the Unix time of a file's last change, if known. An archive has only whole seconds."""
+        return None
+
+    async def read_image_time(self, image_id: str) -> float:
+        """Return the Unix time at which an image was built, or 0 if it is unknown."""
+        return 0
+
 
 class EngineReader(ContainerReader):
     """Reads a container through the Engine API. All methods may raise `DockerError`."""
@@ -80,15 +92,37 @@ class EngineReader(ContainerReader):
                     return end.partial
         return b""
 
+    async def read_exact_time(self, path: PurePath) -> float | None:
+        with ignore_not_found():
+            return _parse_time((await engine_api.stat_path(self._docker, self._id, path))["mtime"])
+        return None
+
+    async def read_image_time(self, image_id: str) -> float:
+        with ignore_not_found():
+            if created := (await engine_api.inspect_image(self._docker, image_id)).get("Created"):
+                return _parse_time(created)
+        return 0
+
+
+def _parse_time(text: str) -> float:
+    return datetime.fromisoformat(text).timestamp()
+
 
 async def inspect_container(
-    docker: Docker, container_id: str, name: str, rules: ContainerRules, *, uses_own_name: bool = False
+    docker: Docker,
+    container_id: str,
+    name: str,
+    rules: ContainerRules,
+    *,
+    uses_own_name: bool = False,
+    ready_at: float | None = None,
 ) -> ContainerData:
-    """Return what a container has written. A failure is reported in the result, together with the files that
+    """Return the data of a container. A failure is reported in the result, together with the files that
     had been found by then. A container that is gone has no files.
 
     Args:
         uses_own_name: Whether the result has the container's name on the engine instead of `name`.
+        ready_at: See `WrittenContainerFiles`.
     """
     written = None
     try:
@@ -97,7 +131,7 @@ async def inspect_container(
                 details = await engine_api.inspect_container(docker, container_id)
                 if uses_own_name:
                     name = details["Name"].removeprefix("/")
-                written = WrittenContainerFiles(EngineReader(docker, container_id), details, rules)
+                written = WrittenContainerFiles(EngineReader(docker, container_id), details, rules, ready_at)
                 return await written.inspect(name, await _date_volumes(docker, details, rules.anonymous))
     except BackendError as error:
         return written.summarize(name, str(error)) if written else ContainerData(name, problem=str(error))
@@ -119,7 +153,7 @@ async def _date_volumes(
             volume = await engine_api.inspect_volume(docker, mount["Name"])
             image = await engine_api.inspect_image(docker, details["Image"])
             dates = filter(None, (volume.get("CreatedAt"), image.get("Created"), details["Created"]))
-            times[PurePath(mount["Destination"])] = min(map(datetime.fromisoformat, dates)).timestamp()
+            times[PurePath(mount["Destination"])] = min(map(_parse_time, dates))
     return times
 
 
@@ -128,10 +162,20 @@ class WrittenContainerFiles:
 
     Args:
         details: The container's inspect data.
+        ready_at: The Unix time at which it first became ready, or None to look for its marker.
     """
 
-    def __init__(self, reader: ContainerReader, details: ContainerDetails, rules: ContainerRules) -> None:
+    def __init__(
+        self,
+        reader: ContainerReader,
+        details: ContainerDetails,
+        rules: ContainerRules,
+        ready_at: float | None = None,
+    ) -> None:
         self._reader = reader
+        self._details = details
+        self._ready_at = ready_at
+        self._image_time: float | None = None
         self._rules = rules
         self._mount_points = {PurePath(mount["Destination"]) for mount in details["Mounts"]}
         self._home = PurePath(details["Config"].get("WorkingDir") or "/")
@@ -160,7 +204,7 @@ class WrittenContainerFiles:
         listed = await self._list_layer()
         for target, since in volumes.items():
             await self._list_volume(target, since)
-        await self._read_headers(listed)
+        await self._read_files(listed)
 
         for directory in self._rules.seeded:
             await self._check_for_code(directory)
@@ -193,19 +237,64 @@ class WrittenContainerFiles:
         )
         return self._kinds.keys() & changes.keys()
 
-    async def _read_headers(self, paths: Collection[PurePath]) -> None:
-        """Drop the paths that are empty directories, sockets or links, and correct the kinds of the files."""
-        # Short paths come first, because a deep one most likely belongs to a directory that holds data.
-        for path in sorted(paths, key=lambda path: (len(path.parts), path))[:MAX_READ_FILES]:
-            archive = await self._reader.read_archive(path, FILE_ARCHIVE_BYTES)
-            if archive is None:
-                continue
+    async def _read_files(self, paths: Collection[PurePath]) -> None:
+        """Correct the kinds of the paths, and drop those that hold no data."""
+        if paths and self._ready_at is None and PurePath(READY_MARKER) in self._changed:
+            self._ready_at = await self._read_ready_time()
 
-            member = next(list_members(archive), None)
-            if member is None or not member.isfile():
-                del self._kinds[path]
-            else:
-                self._apply_header(path, archive, member)
+        unread = set(paths)
+        tried = {PurePath("/")}
+        for _ in range(MAX_READ_DIRECTORIES):
+            unknown = [path for path in unread if self._kinds[path] is FileKind.UNKNOWN]
+            counts = Counter(parent for path in unknown for parent in path.parents if parent not in tried)
+            if len(unknown) <= MAX_READ_FILES or not counts:
+                break
+
+            directory = max(counts, key=lambda parent: (counts[parent], len(parent.parts), parent))
+            tried.add(directory)
+            archive = await self._reader.read_archive(directory, DIRECTORY_ARCHIVE_BYTES) or b""
+            for member in list_members(archive):
+                if (path := directory.parent / member.name) in unread:
+                    unread.remove(path)
+                    await self._judge(path, archive, member)
+
+        # Short paths come first, because a deep one most likely belongs to a directory that holds data.
+        for path in sorted(unread, key=lambda path: (len(path.parts), path))[:MAX_READ_FILES]:
+            if (start := await self._reader.read_archive(path, FILE_ARCHIVE_BYTES)) is not None:
+                await self._judge(path, start, next(list_members(start), None))
+
+    async def _read_ready_time(self) -> float | None:
+        marker = PurePath(READY_MARKER)
+        if (exact := await self._reader.read_exact_time(marker)) is not None:
+            return exact
+        archive = await self._reader.read_archive(marker, FILE_ARCHIVE_BYTES) or b""
+        return next((member.mtime for member in list_members(archive)), None)
+
+    async def _judge(self, path: PurePath, archive: bytes, member: tarfile.TarInfo | None) -> None:
+        """Drop a path that is an empty directory, a socket, a link or a product of the container's start."""
+        # The archive of a directory has a file's second name as a hard link.
+        if member is None or not (member.isfile() or member.islnk()):
+            del self._kinds[path]
+            return
+
+        self._apply_header(path, archive, member)
+        if self._kinds[path] is FileKind.UNKNOWN and await self._is_from_startup(path, int(member.mtime)):
+            del self._kinds[path]
+
+    async def _is_from_startup(self, path: PurePath, second: int) -> bool:
+        """Return whether a file that was last changed in the given second predates the first request."""
+        # A file from before the container was either copied in with its time, or only got another owner.
+        if second < int(_parse_time(self._details["Created"])):
+            if self._image_time is None:
+                self._image_time = await self._reader.read_image_time(self._details["Image"])
+            return path not in self._added and second <= self._image_time
+
+        if self._ready_at is None or second > self._ready_at:
+            return False
+        if second + 1 <= self._ready_at:
+            return True
+        exact = await self._reader.read_exact_time(path)
+        return exact is not None and exact < self._ready_at
 
     async def _list_volume(self, target: PurePath, since: float) -> None:
         anything = self._classify_all([target / "*"], ())
@@ -273,12 +362,13 @@ class WrittenContainerFiles:
         if self._is_cache(path.parent) or path.name == "docker-init":
             return FileKind.GENERATED
 
-        # Outside the application, tools keep their settings in hidden files. As in a directory of static
-        # files, only databases and upload directories count there.
+        # Outside the application, tools keep their settings in hidden files. Only databases and upload
+        # directories count there.
         is_outside = self._home == PurePath("/") or not path.is_relative_to(self._home)
         is_hidden = any(part.startswith(".") for part in path.parts)
         is_system = is_outside and (is_hidden or is_covered(path, _SYSTEM_DIRECTORIES))
-        return file_kinds.classify_file(None, self._make_relative(path), is_static=is_system, assets=assets)
+        kind = file_kinds.classify_file(None, self._make_relative(path), is_static=is_system, assets=assets)
+        return FileKind.GENERATED if is_system and kind is FileKind.UNKNOWN else kind
 
     def _matches(self, path: PurePath, patterns: Collection[str]) -> bool:
         return is_disposable(path, patterns) or is_disposable(self._make_relative(path), patterns)

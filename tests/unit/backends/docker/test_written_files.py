@@ -14,7 +14,7 @@ from loadbalancer.api.findings import to_notes
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.artifacts.folders.file_kinds import SQLITE_HEADER
 from loadbalancer.backends.docker.volumes import written_files
-from loadbalancer.backends.docker.volumes.writable_layer import ChangeKind
+from loadbalancer.backends.docker.volumes.writable_layer import READY_MARKER, ChangeKind
 from loadbalancer.backends.docker.volumes.written_files import ContainerReader, WrittenContainerFiles
 from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules, NewVolume
@@ -30,12 +30,21 @@ IMAGE = (
 
 WRITTEN_AT = 100
 
+DETAILS = {"Mounts": [], "Config": {"WorkingDir": "/app"}, "Created": "1970-01-01T00:00:50Z", "Image": "a"}
+
 
 class MemoryContainer(ContainerReader):
     """A container of `IMAGE`. A written path that ends with a slash is an empty directory."""
 
-    def __init__(self, written: Mapping[str, bytes]) -> None:
+    def __init__(self, written: Mapping[str, bytes], times: Mapping[str, float] | None = None) -> None:
         self._written = written
+        self._times = dict.fromkeys(written, WRITTEN_AT) | dict(times or {})
+
+    async def read_exact_time(self, path: PurePath) -> float:
+        return self._times[str(path)]
+
+    async def read_image_time(self, image_id: str) -> float:
+        return 10
 
     async def list_changes(self) -> Mapping[str, ChangeKind]:
         existing = {path for file in map(PurePath, IMAGE) for path in (file, *file.parents)}
@@ -53,15 +62,14 @@ class MemoryContainer(ContainerReader):
                     member = tarfile.TarInfo(str(PurePath(name).relative_to(path.parent)))
                     member.type = tarfile.DIRTYPE if name.endswith("/") else tarfile.REGTYPE
                     member.size = len(contents)
-                    member.mtime = WRITTEN_AT if name in self._written else 0
+                    member.mtime = int(self._times.get(name, 0))
                     archive.addfile(member, io.BytesIO(contents))
         return buffer.getvalue()[:limit]
 
 
 async def inspect(*paths: str, contents: bytes = b"", rules: ContainerRules | None = None) -> ContainerData:
-    details = {"Mounts": [], "Config": {"WorkingDir": "/app"}}
     reader = MemoryContainer(dict.fromkeys(paths, contents))
-    return await WrittenContainerFiles(reader, details, rules or ContainerRules()).inspect("shop-1", {})
+    return await WrittenContainerFiles(reader, DETAILS, rules or ContainerRules()).inspect("shop-1", {})
 
 
 def get_note(data: ContainerData, *volumes: str) -> PlanNote:
@@ -76,6 +84,45 @@ async def test_stateless_container_has_no_data() -> None:
         *("/root/.npm/_logs/a.json", "/root/.config/go/telemetry/mode", "/usr/sbin/docker-init"),
     )
     assert to_notes(check_containers("shop", [data])) == []
+
+
+async def list_data(times: Mapping[str, float]) -> list[str]:
+    reader = MemoryContainer(dict.fromkeys(times, b""), times)
+    data = await WrittenContainerFiles(reader, DETAILS, ContainerRules()).inspect("shop-1", {})
+    return [str(file.path) for file in data.files]
+
+
+@pytest.mark.parametrize(
+    ("path", "written_at", "is_data"),
+    [
+        ("/app/config.json", 60, False),
+        ("/app/config.json", 70.4, False),
+        ("/app/orders.json", 70.6, True),
+        ("/app/pages/about.html", 80, True),
+        ("/app/dist/orders.json", 80, True),
+        ("/app/dist/logo.png", 60, False),
+        ("/app/rows.db", 60, True),
+        ("/app/uploads/a", 60, True),
+        ("/app/out.log", 80, False),
+        ("/etc/shop.conf", 80, False),
+        pytest.param("/app/orders.json", 5, True, id="unpacked with its time"),
+        pytest.param("/app/app.py", 20, True, id="copied from an earlier container"),
+        pytest.param("/app/app.py", 5, False, id="given to another owner"),
+    ],
+)
+async def test_file_of_unknown_kind_is_data_unless_the_start_wrote_it(
+    path: str, written_at: float, is_data: bool
+) -> None:
+    assert await list_data({READY_MARKER: 70.5, path: written_at}) == [path] * is_data
+
+
+async def test_file_of_unknown_kind_is_data_without_a_marker() -> None:
+    assert await list_data({"/app/config.json": 60}) == ["/app/config.json"]
+
+
+async def test_one_late_file_is_found_among_hundreds_from_the_start() -> None:
+    pages = {f"/app/site/{number % 7}/{number}.html": 60 for number in range(300)}
+    assert await list_data({READY_MARKER: 70.5, **pages, "/app/site/z.html": 80}) == ["/app/site/z.html"]
 
 
 async def test_container_is_not_read_if_everything_is_disposable() -> None:
@@ -118,15 +165,15 @@ async def test_database_among_the_code_must_move() -> None:
     assert [command["name"] for command in note["commands"]] == ["pause", "exec", "up", "resume"]
 
 
-async def test_settings_and_compiled_templates_cause_one_warning() -> None:
+async def test_settings_count_but_collected_assets_do_not() -> None:
     data = await inspect(
         *("/config/caddy/autosave.json", "/data/caddy/instance.uuid", "/app/storage/views/0a1b.php"),
         *("/vol/static/admin/base.css", *(f"/vol/static/shop/{number}.png" for number in range(20))),
     )
     note = get_note(data)
 
-    assert "cost" not in note
-    assert "/vol/;" in note["message"]
+    assert "/config/caddy/autosave.json" in note["message"]
+    assert "/vol/" not in note["message"]
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,85 @@
+"""Records when a container first became ready, which tells its data from what its entry point has generated.
+
+Labels cannot change after a container's creation. The record is therefore the modification time of an empty
+file in the container, which survives whatever the container's other files survive.
+"""
+
+import io
+import math
+import tarfile
+from collections.abc import AsyncIterator
+from contextlib import suppress
+
+from aiodocker import Docker
+
+from loadbalancer.artifacts.folders.file_kinds import FILE_TIME_LAG_SECONDS
+from loadbalancer.backends.docker import engine_api
+from loadbalancer.backends.docker.client import engine_call
+from loadbalancer.backends.docker.volumes.writable_layer import READY_MARKER
+from loadbalancer.backends.docker.volumes.written_files import inspect_container
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules
+from loadbalancer.util.clock_and_random import wall_time
+from loadbalancer.util.tasks import BackgroundTasks
+
+
+class StartupTracker:
+    """Knows which containers have yet to become ready, and marks them when they do.
+
+    An adopted container without a marker never gets one, because it may have served for months.
+    """
+
+    def __init__(self) -> None:
+        self._ready_times: dict[str, float] = {}
+        """The Unix times that no marker has yet, by container ID. That of a starting one is infinite."""
+        self.tasks = BackgroundTasks()
+
+    def begin(self, container_id: str) -> None:
+        """Record that a new container is starting."""
+        self._ready_times[container_id] = math.inf
+
+    async def begin_again(self, docker: Docker, container_id: str) -> None:
+        """Treat a stopped container as new if it has no data, since its entry point is about to run again."""
+        # A file that is disposable today must not pass for a generated one once that key has been edited.
+        if not (await self.inspect(docker, container_id, container_id[:12], ContainerRules())).has_data:
+            self.begin(container_id)
+
+    def record_ready(self, docker: Docker, container_id: str) -> None:
+        if self._ready_times.get(container_id) == math.inf:
+            ready_at = self._ready_times[container_id] = wall_time() - FILE_TIME_LAG_SECONDS
+            self.tasks.start(self._write_marker(docker, container_id, ready_at), "ready marker")
+
+    def forget(self, container_id: str) -> None:
+        self._ready_times.pop(container_id, None)
+
+    async def inspect(
+        self,
+        docker: Docker,
+        container_id: str,
+        name: str,
+        rules: ContainerRules,
+        *,
+        uses_own_name: bool = False,
+    ) -> ContainerData:
+        """Like `inspect_container`, but it also knows the times that no marker has."""
+        ready_at = self._ready_times.get(container_id)
+        return await inspect_container(
+            docker, container_id, name, rules, uses_own_name=uses_own_name, ready_at=ready_at
+        )
+
+    async def _write_marker(self, docker: Docker, container_id: str, ready_at: float) -> None:
+        # The container may be gone or read-only. Without a marker, more of its files count as data.
+        with suppress(BackendError):
+            async with engine_call("mark a replica as ready"):
+                await engine_api.extract_archive(docker, container_id, "/", _pack_marker(ready_at))
+            if self._ready_times.get(container_id) == ready_at:
+                self.forget(container_id)
+
+
+async def _pack_marker(ready_at: float) -> AsyncIterator[bytes]:
+    member = tarfile.TarInfo(READY_MARKER.removeprefix("/"))
+    member.mtime = ready_at
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as archive:
+        archive.addfile(member)
+    yield buffer.getvalue()
