@@ -1,6 +1,8 @@
 """Persistent paths in version folders, without replicas."""
 
+import os
 import shutil
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -67,15 +69,61 @@ async def test_uploaded_and_older_copies_never_replace_the_data(tmp_path: Path) 
     assert raised.value.code is ErrorCode.FOLDER_NOT_FOUND
 
 
-async def test_restart_keeps_a_file_with_which_a_replica_has_replaced_its_link(tmp_path: Path) -> None:
+def save_by_rename(folder: Path, text: str, seconds: int) -> None:
+    (folder / "next").write_text(text)
+    os.utime(folder / "next", (seconds, seconds))
+    (folder / "next").rename(folder / "state.json")
+
+
+@pytest.mark.parametrize("stops_first", [False, True])
+async def test_file_that_is_saved_by_a_rename_reaches_each_later_start(
+    tmp_path: Path, stops_first: bool
+) -> None:
     folders = VersionFolders(tmp_path)
     await folders.persist(["state.json"])
-    running = await folders.serve({"state.json": "old", "new": "new"})
-    (folders.root / running / "new").rename(folders.root / running / "state.json")
+    first, second, third = [await folders.upload() for _ in range(3)]
+    await folders.start(first)
+
+    # The last two steps are a rollback and a restart.
+    for step, (old, new) in enumerate(pairwise((first, second, third, first, first)), start=10):
+        save_by_rename(folders.root / old, str(step), step)
+        plan = await folders.compare(old, ["state.json"], new)
+        assert (plan.diverged, plan.conflicting, plan.next_own_copies) == ([], [], [])
+
+        if stops_first:
+            await folders.stop(old)
+        assert (await folders.start(new) / "state.json").read_text() == str(step)
+        await folders.stop(old)
+
+    assert read_files(folders.root / "persistent") == {"state.json": "13"}
+    assert not [*folders.root.glob("*.pinned"), *folders.root.glob("conflicts")]
+
+
+async def test_later_save_of_two_overlapping_versions_wins_and_the_other_is_kept(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["state.json"])
+    old, new = await folders.serve({}), await folders.serve({})
+    save_by_rename(folders.root / old, "earlier", 10)
+    save_by_rename(folders.root / new, "later", 11)
+
+    await folders.stop(new)
+    assert (await folders.compare(old, ["state.json"])).diverged == ["state.json"]
+
+    await folders.stop(old)
+    assert (await folders.start(old) / "state.json").read_text() == "later"
+    assert read_files(folders.root / "conflicts") == {f"{old}/state.json": "earlier"}
+
+
+@pytest.mark.parametrize("files", [{"new": "SQLite format 3\0"}, {"new": "rows", "app.db-wal": ""}])
+async def test_database_that_has_replaced_its_link_stays_in_its_folder(tmp_path: Path, files) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["app.db"])
+    running = await folders.serve({"app.db": "old", **files})
+    (folders.root / running / "new").rename(folders.root / running / "app.db")
 
     await folders.stop(running)
-    assert (await folders.start(running) / "state.json").read_text() == "new"
-    assert (await folders.compare(running, ["state.json"])).diverged == ["state.json"]
+    assert (await folders.start(running) / "app.db").read_text() == files["new"]
+    assert (await folders.compare(running, ["app.db"])).diverged == ["app.db"]
 
 
 @pytest.mark.parametrize(("contents", "shadowed"), [("committed", []), ("edited", ["app.db"])])

@@ -91,5 +91,8 @@ async def _wait_until_stopped(service: Service) -> None:
     await wait_until_stopped(service.pool.replica_set)
     await asyncio.gather(*(job.wait() for job in jobs))
 
+    if service.pool.running_spec.files:
+        await service.backend.folders().collect_saves(relinks=True)
+
     # The control loop runs no cron step meanwhile, and a backup must not list these runs as running.
     await service.cron.save_results()

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shlex
 import shutil
 import signal
 import sqlite3
@@ -245,40 +244,13 @@ def test_failed_up_removes_no_path(tmp_path: Path) -> None:
         assert get(lb, "/").json == []
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize("persist", ['persist = "db.json"', ""])
-def test_advised_steps_keep_a_file_that_the_program_saves_by_renaming(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, persist: str
-) -> None:
-    def write_project(file: str, options: str) -> None:
-        write_files(tmp_path, {"app.py": RENAMING_APP.replace("FILE", file), "lb.toml": TABLE + options})
-
+def test_file_that_the_program_saves_by_renaming_outlasts_deployments_and_a_rollback(tmp_path: Path) -> None:
     with LoadBalancer(replicas=1) as lb:
-        monkeypatch.chdir(tmp_path)
-        write_files(tmp_path, {"db.json": ""})
-        write_project("db.json", persist)
-        assert_succeeds(run_in(tmp_path, lb, "up"))
-        get(lb, "/1")
+        write_files(tmp_path, {"db.json": "", "lb.toml": TABLE + 'persist = "db.json"'})
+        for version in "123":
+            write_files(tmp_path, {"app.py": RENAMING_APP.replace("FILE", "db.json") + f"# {version}"})
+            assert_succeeds(run_in(tmp_path, lb, "up"))
+            get(lb, f"/{version}")
 
-        write_project("./db.json", persist)
-        refused = run_in(tmp_path, lb, "up")
-        assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
-
-        write_project("data/db.json", 'persist = "data/"')
-        steps = re.findall(r"(?m)^ +loadbalancer (.*)$", refused.stderr)
-        assert len(steps) == 4
-        for step in steps:
-            assert_succeeds(loadbalancer(*shlex.split(step), env={"LB_URL": url_of(lb)}))
-        assert get(lb, "/2").body == b"12"
-
-        # The earlier version finds the data, but writes to the old place again. The same step must then not
-        # replace the data.
-        rollback = loadbalancer("rollback", "--url", url_of(lb))
-        assert_succeeds(rollback)
-        assert ("no longer in persist" in rollback.stderr) == bool(persist)
-        assert get(lb, "/3").body == b"123"
-        assert loadbalancer(*shlex.split(steps[1]), env={"LB_URL": url_of(lb)}).returncode == 1
-
-        write_project("./data/db.json", 'persist = "data/"')
-        assert_succeeds(run_in(tmp_path, lb, "up", "--yes"))
-        assert get(lb, "/").body == b"12"
+        assert_succeeds(loadbalancer("rollback", "--service", "shop", "--url", url_of(lb)))
+        assert get(lb, "/4").body == b"1234"

@@ -98,7 +98,6 @@ async def test_file_that_has_replaced_its_link_becomes_the_data(tmp_path: Path) 
     await widen(folders, name)
 
     assert read_files(await folders.start(name) / "data") == {"db.json": "new"}
-    assert "old" in read_files(folders.root / "conflicts").values()
 
 
 async def test_path_that_release_1_5_0_has_widened_is_joined(tmp_path: Path) -> None:

@@ -38,17 +38,3 @@ def test_nothing_moves_to_a_place_that_has_such_data(tmp_path: Path, old: str, n
     refused = run(format_move(tmp_path, ["app.db*", "*.jpg"], "data"))
     assert (refused.returncode, read_files(tmp_path)) == (1, files)
     assert f"data/{new}" in refused.stderr
-
-
-def test_a_persistent_file_gives_its_contents_and_keeps_them(tmp_path: Path) -> None:
-    write_files(tmp_path, {"persistent/db.json": "1", "version/app.py": ""})
-    (tmp_path / "version/db.json").symlink_to("../persistent/db.json")
-
-    assert run(format_move(tmp_path / "version", ["db.json"], "data", follows_links=True)).returncode == 0
-    assert read_files(tmp_path) == {
-        "persistent/db.json": "1",
-        "version/data/db.json": "1",
-        "version/db.json": "1",
-        "version/app.py": "",
-    }
-    assert (tmp_path / "version/db.json").resolve() == tmp_path / "version/data/db.json"

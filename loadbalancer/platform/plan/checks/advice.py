@@ -1,11 +1,9 @@
 """Formats the lists of paths and the remedies that the notes about data share. No I/O."""
 
 import json
-import shlex
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import PurePath, PurePosixPath
 
-from loadbalancer.api.commands import Command
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Remedy
 from loadbalancer.config.values.data_paths import (
@@ -15,10 +13,14 @@ from loadbalancer.config.values.data_paths import (
     parse_paths,
 )
 from loadbalancer.config.values.mounts import Mount
-from loadbalancer.platform.plan.checks.move_script import format_move
 
 MAX_LISTED_PATHS = 10
 """A note names no more paths. If the user keeps those, the next plan names the others."""
+
+REPLACED_LINK_ADVICE = (
+    "if the program replaces that path, move it into a directory, together with any journal such as a -wal "
+    "file, and name that directory in persist"
+)
 
 
 def advise_on_written_data(
@@ -92,44 +94,6 @@ def describe_detachment(
     if disposable is not None:
         remedies.append(advise_on_discarding(disposable, [mount.target], is_compose=is_compose))
     return Finding(Kind.DETACHES_DATA, name, summary, remedies, cost="data")
-
-
-def advise_on_replaced_link(service: str, path: PurePath, *, is_persistent: bool = False) -> Remedy:
-    """Return how to move a persistent path into a directory, in which the program may replace it.
-
-    Only a JSON file gets exact steps, because another database may have journals elsewhere.
-    """
-    if path.suffix != ".json":
-        return Remedy(
-            "if the program replaces the file by renaming another one, move it into a directory, together "
-            "with any journal such as a -wal file, and name that directory in persist"
-        )
-
-    directory = path.with_name("data")
-
-    # `mv` would move the link of a persistent path instead of its contents.
-    script = format_move(path.parent, [shlex.quote(path.name)], directory.name, follows_links=True)
-
-    return advise_on_move(
-        f"if the program deletes {path} or renames a file over it, change the program to use "
-        f'{directory / path.name}, name "{directory}/" in persist instead of the file',
-        service,
-        script,
-        needs_consent=is_persistent,  # The file leaves `persist`.
-    )
-
-
-def advise_on_move(advice: str, service: str, script: str, *, needs_consent: bool = False) -> Remedy:
-    """Return the commands that run a script of `format_move` and deploy. Maintenance mode keeps visitors from
-    writing to the old place meanwhile.
-    """
-    return Remedy(
-        f"{advice} (a rollback returns to the old place), and run",
-        Command("pause", ["--maintenance"], service),
-        Command("exec", ["--", "sh", "-c", script], service),
-        Command("up", ["--yes"] if needs_consent else []),
-        Command("resume", service=service),
-    )
 
 
 def list_paths(paths: Sequence[str]) -> str:

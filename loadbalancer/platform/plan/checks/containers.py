@@ -21,7 +21,6 @@ from loadbalancer.fleet.model.container_data import ContainerData, NewVolume, Wr
 from loadbalancer.platform.plan.checks.advice import (
     MAX_LISTED_PATHS,
     advise_on_discarding,
-    advise_on_move,
     list_paths,
 )
 from loadbalancer.platform.plan.checks.move_script import format_move
@@ -293,11 +292,15 @@ def _advise_on_move(service: str, files: Sequence[WrittenFile], key: str) -> Rem
 
     script = " && ".join(format_move(directory, patterns, "data") for directory, patterns in names.items())
     places = ", ".join(f"{directory / 'data'}/" for directory in names)
-    return advise_on_move(
+
+    # Maintenance mode keeps visitors from writing to the old place meanwhile.
+    return Remedy(
         f"a volume cannot keep a file that lies among the code, so change the program to use {places}, set "
-        f"`{key}`",
-        service,
-        script,
+        f"`{key}` (a rollback returns to the old place), and run",
+        Command("pause", ["--maintenance"], service),
+        Command("exec", ["--", "sh", "-c", script], service),
+        Command("up"),
+        Command("resume", service=service),
     )
 
 

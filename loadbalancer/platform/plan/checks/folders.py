@@ -2,18 +2,14 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from pathlib import PurePath
 
 from loadbalancer.api.commands import Command
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Remedy
 from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.artifacts.folders.persistent_paths import REPLACED_DIRECTORY
-from loadbalancer.config.values.data_paths import (
-    PersistentPath,
-)
 from loadbalancer.platform.plan.checks.advice import (
-    advise_on_replaced_link,
+    REPLACED_LINK_ADVICE,
     advise_on_written_data,
     list_paths,
 )
@@ -68,7 +64,7 @@ def _describe_divergence(name: str, text: str, data: FolderData) -> Finding:
     )
     remedy = "if they are the newer ones, copy them back afterwards with `exec`"
     if text not in data.unattached:
-        remedy = advise_on_replaced_link(name, PersistentPath.parse(text).path, is_persistent=True)
+        remedy = REPLACED_LINK_ADVICE
     return Finding(Kind.DETACHES_DATA, name, summary, [remedy], cost="data")
 
 
@@ -107,10 +103,6 @@ def check_new_folder(
     if left := data.undeclared:
         summary = f"the running version has written data that the next version lacks: {list_paths(left)}"
         remedies = advise_on_written_data(left, persist, disposable)
-
-        # lowdb and json-server save their file by renaming, which would replace the link at its first write.
-        if json_file := next((text for text in data.written if text.endswith(".json")), None):
-            remedies.append(advise_on_replaced_link(name, PurePath(json_file)))
         yield Finding(Kind.LEAVES_FILES, name, summary, remedies, cost="data")
 
     if data.unknown:

@@ -5,17 +5,11 @@ from collections.abc import Collection
 from pathlib import PurePath
 
 
-def format_move(
-    parent: PurePath, patterns: Collection[str], name: str, *, follows_links: bool = False
-) -> str:
+def format_move(parent: PurePath, patterns: Collection[str], name: str) -> str:
     """Return a shell script that moves the files which match `patterns` from `parent` into `parent / name`.
 
     The script never merges, because a journal would corrupt another database. It refuses if the new place
     already has such files, as after a rollback, when the earlier version writes to the old place again.
-
-    Args:
-        follows_links: Whether to move what the files link to. Each is then left as a link to its new place,
-            so that the earlier version still finds its data after a rollback.
     """
     files = " ".join(patterns)
     existing = " ".join(f"{name}/{pattern}" for pattern in patterns)
@@ -25,9 +19,6 @@ def format_move(
     steps += [
         f'! ls -d {existing} 2>/dev/null | sed "s/$/ exists, so nothing was moved/" | grep . >&2',
         f"mkdir -p {name}",
+        f"mv {files} {name}/",
     ]
-    if follows_links:
-        steps += [f"cp -p {files} {name}/", f"ln -sf {existing} ."]
-    else:
-        steps.append(f"mv {files} {name}/")
     return " && ".join(steps)
