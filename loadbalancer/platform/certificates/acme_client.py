@@ -185,20 +185,19 @@ class _AcmeNetwork(client.ClientNetwork):
 
         self.status = response.status_code
         if self.status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
-            delay = _parse_retry_after(response.headers.get("Retry-After", ""), self._clock())
-            self.retry_after = delay or 0.0
-            # A rate limit that names no end may last for days.
-            self._is_busy = delay is not None or self.status == HTTPStatus.SERVICE_UNAVAILABLE
+            self.retry_after = _parse_retry_after(response.headers.get("Retry-After", ""), self._clock())
+            # A rate limit that names no end in the future may last for days.
+            self._is_busy = self.retry_after > 0 or self.status == HTTPStatus.SERVICE_UNAVAILABLE
 
 
-def _parse_retry_after(text: str, now: float) -> float | None:
-    """Return the seconds to wait, or None unless `text` is a delay or a date (RFC 9110, section 10.2.3)."""
+def _parse_retry_after(text: str, now: float) -> float:
+    """Return the seconds to wait, or 0 unless `text` is a delay or a later date (RFC 9110, 10.2.3)."""
     try:
         if text.isdigit():
             return float(text)
         date = parsedate_to_datetime(text)
     except ValueError:
-        return None
+        return 0.0
     return max(0.0, date.replace(tzinfo=date.tzinfo or UTC).timestamp() - now)
 
 

@@ -152,6 +152,8 @@ def test_ca_that_stays_busy_gets_few_requests_and_is_named(ca, retry_after):
         (503, formatdate(START + 3600, usegmt=True), 3600),
         (429, "Fri Jan 15 09:00:00 2027", 3600),
         (429, "", 0),
+        (429, "0", 0),
+        (429, formatdate(START - 5, usegmt=True), 0),
         (403, "2", 0),
     ],
 )
