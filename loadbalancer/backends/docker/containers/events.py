@@ -60,6 +60,7 @@ _KIND_BY_ACTION = {
     "oom": ContainerEventKind.OUT_OF_MEMORY,
     "health_status: healthy": ContainerEventKind.HEALTH_CHANGED,
     "health_status: unhealthy": ContainerEventKind.HEALTH_CHANGED,
+    "health_status": ContainerEventKind.HEALTH_CHANGED,  # Podman gives the status in a field of its own.
     "pause": ContainerEventKind.PAUSED,
     "unpause": ContainerEventKind.RESUMED,
 }

@@ -30,6 +30,7 @@ def make_event(
         (make_event("oom"), ContainerEvent("c1", ContainerEventKind.OUT_OF_MEMORY)),
         (make_event("health_status: unhealthy"), ContainerEvent("c1", ContainerEventKind.HEALTH_CHANGED)),
         (make_event("health_status: healthy"), ContainerEvent("c1", ContainerEventKind.HEALTH_CHANGED)),
+        (make_event("health_status"), ContainerEvent("c1", ContainerEventKind.HEALTH_CHANGED)),
         (make_event("pause"), ContainerEvent("c1", ContainerEventKind.PAUSED)),
         (make_event("unpause"), ContainerEvent("c1", ContainerEventKind.RESUMED)),
         (make_event("die", fleet="another", exitCode="1"), None),
