@@ -1,7 +1,9 @@
 """Copies the output of a replica to the load balancer's log, at a limited rate."""
 
 import asyncio
+from bisect import bisect_right
 from collections.abc import Sequence
+from itertools import accumulate
 
 import structlog
 
@@ -11,6 +13,9 @@ from loadbalancer.telemetry.logs import log_lines
 
 LOG_BURST_LINES, LOG_LINES_PER_SECOND = 1000, 300
 """The rate limit for logging each replica's output: burst size and sustained rate."""
+
+CHARS_PER_EXTRA_LINE = 1000
+"""A line counts once more toward that limit for each so many characters, so that it bounds the volume too."""
 
 DROP_REPORT_DELAY_SECONDS = 1.0
 """Delay between dropping a line of replica output and logging a warning about it, so that one warning covers
@@ -48,6 +53,10 @@ class LineRateLimiter:
         self._tokens -= granted
         return granted
 
+    def release(self, unused: int) -> None:
+        """Give back tokens that `acquire` has taken."""
+        self._tokens += unused
+
 
 class OutputLogger:
     """Logs the lines of one instance under its hostname, and reports how many it has dropped."""
@@ -68,7 +77,10 @@ class OutputLogger:
         log_lines(log.debug, "output", heartbeats, code=LogCode.REPLICA_OUTPUT, replica=self._hostname)
 
         loop = asyncio.get_running_loop()
-        logged = self._limiter.acquire(len(lines), loop.time(), MAX_PAUSE_SECONDS)
+        costs = list(accumulate((1 + len(line) // CHARS_PER_EXTRA_LINE for line in lines), initial=0))
+        granted = self._limiter.acquire(costs[-1], loop.time(), MAX_PAUSE_SECONDS)
+        logged = bisect_right(costs, granted) - 1
+        self._limiter.release(granted - costs[logged])
         log_lines(log.info, "output", lines[:logged], code=LogCode.REPLICA_OUTPUT, replica=self._hostname)
 
         dropped += len(lines) - logged
@@ -82,6 +94,7 @@ class OutputLogger:
             code=LogCode.REPLICA_OUTPUT_DROPPED,
             replica=self._hostname,
             lines=self._dropped_lines,
-            reason=f"the replica writes more than {LOG_LINES_PER_SECOND} lines per second",
+            reason=f"the replica writes more than {LOG_LINES_PER_SECOND} lines or "
+            f"{LOG_LINES_PER_SECOND * CHARS_PER_EXTRA_LINE:,} characters per second",
         )
         self._dropped_lines = 0

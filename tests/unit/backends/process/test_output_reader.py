@@ -1,8 +1,14 @@
 """Lines of a process's output: all of the usual ones, and the last ones of a flood."""
 
+import asyncio
+from unittest import mock
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from loadbalancer.backends import output_logger
+from loadbalancer.backends.output_logger import OutputLogger
 from loadbalancer.backends.process.output_reader import (
     MAX_LINE_BYTES,
     MIN_LINES_PER_CHUNK,
@@ -41,11 +47,25 @@ def test_unterminated_line_has_bounded_memory() -> None:
     splitter = LineSplitter()
     for _ in range(100):
         assert splitter.feed(b"x" * MAX_LINE_BYTES, 0.0) == LineBatch([])
-        assert len(splitter._partial_line) <= MAX_LINE_BYTES
-    part = splitter.feed(b"x\nshort\n", 0.0)
-    placeholder = part.lines[0]
-    assert str(MAX_LINE_BYTES) in placeholder
-    assert part == LineBatch([placeholder, "short"])
+        assert len(splitter._partial_line) <= MAX_LINE_BYTES + 1
+
+    whole = "x" * MAX_LINE_BYTES
+    cut = f"{whole} (cut at {MAX_LINE_BYTES} bytes)"
+    assert splitter.feed(f"\n{whole}\n{whole}y\nshort\n".encode(), 0.0).lines == [cut, whole, cut, "short"]
+
+
+@pytest.mark.virtual_time
+async def test_long_lines_do_not_flood_the_log():
+    logger = OutputLogger("Server-1")
+    await asyncio.sleep(1)
+
+    with mock.patch.object(output_logger, "log_lines") as log_lines:
+        for _ in range(1000):
+            logger.write(["x" * 60_000] * 3)
+            await asyncio.sleep(0.01)
+
+    logged = sum(len(line) for call in log_lines.call_args_list for line in call.args[2])
+    assert 3_500_000 < logged < 4_500_000
 
 
 def test_budget_allows_burst_then_rate() -> None:
