@@ -9,8 +9,8 @@ tests:
       - {series: 'lb_replicas{instance="a", state="up"}', values: '3x80'}
       - {series: 'lb_replicas_wanted{instance="a"}', values: '3x80'}
       - {series: 'lb_replacements_total{instance="a"}', values: '0x80'}
-      - {series: 'lb_requests_total{instance="a", replica="Server-1", status="200"}', values: '0+100x80'}
-      - {series: 'lb_requests_total{instance="a", replica="Server-1", status="500"}', values: '0+1x80'}
+      - {series: 'lb_requests_by_class_total{instance="a", class="2xx"}', values: '0+100x80'}
+      - {series: 'lb_requests_by_class_total{instance="a", class="5xx"}', values: '0+1x80'}
       - {series: 'lb_request_duration_seconds_bucket{instance="a", le="0.5"}', values: '0+100x80'}
       - {series: 'lb_request_duration_seconds_bucket{instance="a", le="+Inf"}', values: '0+100x80'}
       - {series: 'lb_requests_waiting{instance="a"}', values: '0 3 0 3 0x76'}
@@ -75,8 +75,8 @@ tests:
   - name: requests fail, are slow, and wait
     interval: 15s
     input_series:
-      - {series: 'lb_requests_total{instance="a", replica="Server-1", status="200"}', values: '0+90x60'}
-      - {series: 'lb_requests_total{instance="a", replica="", status="503"}', values: '0+10x60'}
+      - {series: 'lb_requests_by_class_total{instance="a", class="2xx"}', values: '0+90x60'}
+      - {series: 'lb_requests_by_class_total{instance="a", class="5xx"}', values: '0+10x60'}
       - {series: 'lb_request_duration_seconds_bucket{instance="a", le="1"}', values: '0+90x60'}
       - {series: 'lb_request_duration_seconds_bucket{instance="a", le="3"}', values: '0+100x60'}
       - {series: 'lb_request_duration_seconds_bucket{instance="a", le="+Inf"}', values: '0+100x60'}

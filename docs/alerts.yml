@@ -29,8 +29,8 @@ groups:
           summary: "{{ $value | printf \"%.0f\" }} replicas of {{ $labels.instance }} were replaced in ten minutes"
       - alert: ManyErrors
         expr: >-
-          sum by (instance) (rate(lb_requests_total{status=~"5.."}[5m]))
-          / sum by (instance) (rate(lb_requests_total[5m])) > 0.05
+          sum by (instance) (rate(lb_requests_by_class_total{class="5xx"}[5m]))
+          / sum by (instance) (rate(lb_requests_by_class_total[5m])) > 0.05
         for: 2m
         labels: {severity: critical}
         annotations:

@@ -109,5 +109,5 @@ def test_deploy_endpoint_rejects_concurrent_deployment(lb: LoadBalancer) -> None
     assert lb.call("DELETE", "/lb/deploy").status == 202
     lb.wait_for(LogCode.DEPLOYMENT_ROLLED_BACK, id=state["id"])
     metrics = lb.call("GET", "/lb/metrics").body.decode()
-    assert 'lb_deployments_total{state="rolled-back"}' in metrics
+    assert 'lb_deployments_total{state="rolled-back"} 1.0' in metrics
     assert lb.call("PUT", "/lb/deploy").status == 405

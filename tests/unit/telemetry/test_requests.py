@@ -37,7 +37,7 @@ def test_scrape_is_incremental_and_omits_empty_histograms() -> None:
         parts.append(part)
     lines = b"".join(parts).decode().splitlines()
     assert 'lb_requests_in_flight{service="idle"} 0.0' in lines
-    assert {name for name in services for line in lines if "_bucket" in line and name in line} == {"busy"}
+    assert {name for name in services for line in lines if "wait_seconds" in line and name in line} == set()
     assert len(lines) == len(set(lines))
     family = ""
     for line in lines:
