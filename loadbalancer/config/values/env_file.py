@@ -47,12 +47,21 @@ _NO_ASSIGNMENT = (
     "otherwise write NAME without spaces or quotes"
 )
 
-_REFERENCE = r"""
+MAX_BRACE_DEPTH = 16
+"""How deep braces may be nested in a default value, as in `${A:-${B:-{}}}`."""
+
+_BALANCED = r"(?:[^{}]|\{" * MAX_BRACE_DEPTH + r"[^{}]*+" + r"\})*+" * MAX_BRACE_DEPTH
+_REFERENCE = rf"""
     \$(?:
         (?P<dollar>\$)
         | (?P<plain>[A-Za-z_]\w*)
-        | \{(?P<name>[A-Za-z_]\w*) (?:(?P<sign>:?[-+?]) (?P<other>(?:[^{}]|\$\{[^{}]*\})*))?\}
+        | \{{(?P<name>[A-Za-z_]\w*) (?:(?P<sign>:?[-+?]) (?P<other>{_BALANCED}))?\}}
+        | (?P<unclosed>\{{[A-Za-z_]\w*:?[-+?])
     )"""
+_UNCLOSED_DEFAULT = (
+    f"has a default whose braces do not match, or are nested more than {MAX_BRACE_DEPTH} deep; correct them, "
+    "or use single quotes for a literal value"
+)
 _REFERENCES = re.compile(_REFERENCE, re.VERBOSE | re.ASCII)
 _REFERENCES_AND_ESCAPES = re.compile(
     rf"""\\(?P<escape>[abfnrtv\\"$]|0[0-7]{{1,3}}) | {_REFERENCE}""", re.VERBOSE | re.ASCII
@@ -157,13 +166,14 @@ class ParsedEnvFile:
 @dataclass
 class _Scope:
     """The variables available for interpolating one value. It also records whether the value referred to an
-    unset `${NAME}` or `$NAME`, and whether a `$` without braces was replaced.
+    unset `${NAME}` or `$NAME`, whether a `$` without braces was replaced, and whether a default has no end.
     """
 
     variables: Mapping[str, str]
     has_unset_braced: bool = False
     has_unset_bare: bool = False
     has_replaced_bare: bool = False
+    has_unclosed_default: bool = False
     interpolated_chars: int = 0
     """How much text references have inserted, in this value and the earlier ones."""
 
@@ -220,6 +230,8 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
             parsed.errors.append(f"line {line} {_NO_ASSIGNMENT}")
         elif problem := _find_quote_problem(raw, text[head.end() + len(raw) : position], line):
             parsed.errors.append(f"line {line}: the value of {name} {problem}")
+        elif scope.has_unclosed_default:
+            parsed.errors.append(f"line {line}: the value of {name} {_UNCLOSED_DEFAULT}")
         elif _ASSIGNMENT_LINE.search(raw):
             parsed.enclosing.append(name)
 
@@ -353,6 +365,9 @@ def _expand(text: str, scope: _Scope, pattern: re.Pattern[str]) -> str:
         if parts["dollar"]:
             scope.has_replaced_bare = True
             return "$"
+        if parts["unclosed"]:
+            scope.has_unclosed_default = True
+            return match[0]
 
         name, sign, other = parts["plain"] or parts["name"], parts["sign"] or "", parts["other"] or ""
         value = scope.variables.get(name)
@@ -369,9 +384,9 @@ def _expand(text: str, scope: _Scope, pattern: re.Pattern[str]) -> str:
         # As in a shell, a sign with a colon treats an empty value as unset.
         is_set = bool(value) if sign.startswith(":") else value is not None
         if sign.endswith("+"):
-            return _expand(other, scope, _REFERENCES) if is_set else ""
+            return _expand(other, scope, pattern) if is_set else ""
         if sign.endswith("?") and not is_set:
             raise ValueError(f"requires {name}, which has no value")
-        return scope.count_insertion(value or "") if is_set else _expand(other, scope, _REFERENCES)
+        return scope.count_insertion(value or "") if is_set else _expand(other, scope, pattern)
 
     return pattern.sub(replace, text)

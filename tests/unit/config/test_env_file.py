@@ -34,6 +34,9 @@ ENVIRON = {"OURS": "from outside"}
         (r"A='it\'s \n'" + "\nB=it's\nC=x\\n", {"A": r"it's \n", "B": "it's", "C": r"x\n"}),
         ("OURS\nNOBODYS\nexport OURS", {"OURS": "from outside"}),
         ("A = x \nB: y\nC=u://p:q@h/?a=b\nA=2", {"B": "y", "C": "u://p:q@h/?a=b", "A": "2"}),
+        ('A=${NO:-{"a":{}}}x\nB=${OURS:-{}}', {"A": '{"a":{}}x', "B": "from outside"}),
+        ("A=${NO:-${NO:-${OURS}}}\nB={${NO:-x}}", {"A": "from outside", "B": "{x}"}),
+        (r'A="${NO:-{\"a\":1}}"', {"A": '{"a":1}'}),
         ("", {}),
         ("# only\n  # notes", {}),
     ],
@@ -58,6 +61,13 @@ def test_error_names_line_without_value(text: str, values: list[str]) -> None:
         parse_env_file(text, ENVIRON)
     assert_mentions(str(raised.value), *values)
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize("default", ["secret", "{secret}", "${NO:-" * 2000 + "}" * 2001], ids=len)
+def test_default_without_an_end_is_an_error(default):
+    (error,) = parse_env_file("A=${NO:-" + default, ENVIRON).errors
+    assert_mentions(error, "line 1", "braces")
+    assert "secret" not in error
 
 
 def load_env_file(file: Path, text: str | bytes) -> tuple[dict[str, str], list[str]]:
