@@ -20,8 +20,9 @@ _ANY_TEXT = re.compile(r"(?<=[\w/])(?<!/\*\*/)\.\*")
 # Underscores on both sides, as in /__debug__, make a whole name.
 _NAME_START = re.compile(r"(?:-|/_+|/[^/_][^/]*_|/\.ht)$")
 
-# A space between capitalized words is usually part of one name, as in "User Files".
-_FILE_SEPARATOR = re.compile(r"\s*[,;]\s*|(?<=/)\s+|\s+(?=[a-z.*/])")
+# A space is usually part of a name, as in "user uploads", unless it follows a final slash or an extension.
+_FILE_SEPARATOR = re.compile(r"\s*[,;]\s*|(?<=/)\s+")
+_SPACE_AFTER_EXTENSION = re.compile(r"(\.[a-z]\w*)\s+")
 
 
 def guess_intended_paths(path: str) -> list[str]:
@@ -111,7 +112,8 @@ def describe_file_path(path: str) -> str:
     if match := re.search(r"[\\{|]|:/|^[!^'\"]|\$$", path):
         return f"{path} is taken literally, including its {match[0]}; write plain paths such as data/uploads/"
 
-    if _FILE_SEPARATOR.search(path):
-        paths = [part for part in _FILE_SEPARATOR.split(path) if part]
+    parts = _FILE_SEPARATOR.split(_SPACE_AFTER_EXTENSION.sub(r"\1,", path))
+    if len(parts) > 1:
+        paths = [part for part in parts if part]
         return f"{path!r} is taken for one path; for several, write {json.dumps(paths)}"
     return ""

@@ -25,6 +25,7 @@ strip-path = true
 static = "/files*=public"
 heartbeat-path = "/health/{id}"
 disposable = "cache/ tmp/"
+disposable = "cache.db tmp/"
 disposable = "!cache/"
 response-header = "Link: <https://example.com$request_uri>"
 response-header = "-Server:"
@@ -90,7 +91,7 @@ response-header = ["Access-Control-Allow-Origin: http://[::1]:3000", "Expires: T
 response-header = "Strict-Transport-Security: includeSubDomains; Max-Age=300"
 static = ["public", "/static=static", "/app=app"] | asset-path = ["/assets", "/static/js", "/publications"]
 log-opt.tag = "{{.Name}}"
-disposable = ["User Files/", "*.csv"]
+disposable = ["User Files/", "user uploads/", "*.csv"]
 response-timeout = 18000 | heartbeat-interval = 300 | compress = true
 upstream-host = "preserve" | upstream = "http://app" | check-paths = "off"
 scale-window = 300 | target-concurrency = 0
