@@ -1,11 +1,13 @@
 """Which of the files that an application writes count as data, and the entries that would keep them."""
 
+import os
 from pathlib import Path
 
 import pytest
 
 from loadbalancer.artifacts.folders.data_comparison import DataRules
 from loadbalancer.config.options.data import check_persistent_paths
+from tests.support.folders import write_files
 from tests.support.version_folders import VersionFolders
 
 CODE = {"static/site.css": "", "static/uploads/sample.png": "", "static/img/logo.png": "", "seed.db": "seed"}
@@ -42,6 +44,25 @@ async def test_generated_files_and_logs_are_not_named(tmp_path: Path) -> None:
     folders = VersionFolders(tmp_path)
     data = await folders.compare(await folders.serve(dict.fromkeys(files.split(), "written"), CODE), [])
     assert (data.written, data.unknown) == ((), ())
+
+
+async def test_file_from_the_start_is_data_only_once_its_contents_change(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    running = await folders.serve({"config.json": "{}", "orders.json": "[]", "rows.db": ""})
+    for file in (folders.root / running).glob("*.*"):
+        os.utime(file, (2, 2))
+
+    async def become_ready(files: dict[str, str]) -> list[str]:
+        folders.manager.record_ready(running)
+        write_files(folders.root / running, files)
+        await folders.stop(running)
+        data = await folders.compare(running, [])
+        return sorted((*data.written, *data.unknown))
+
+    assert await become_ready({"about.html": ""}) == ["about.html", "rows.db"]
+    os.utime(folders.root / running / "about.html", (2, 2))
+    again = await become_ready({"config.json": "{}", "orders.json": "[1]"})
+    assert again == ["about.html", "orders.json", "rows.db"]
 
 
 async def test_other_files_are_unknown_unless_they_hold_a_database(tmp_path: Path) -> None:
