@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import is_default_sample
-from loadbalancer.config.values.command_line import REPLICA_VARIABLE
+from loadbalancer.config.values.shell import REPLICA_VARIABLE
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.shared_secret import TOKEN_ENV_VAR, FleetToken

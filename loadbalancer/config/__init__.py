@@ -29,5 +29,6 @@ The modules, in reading order:
 - `published_directories`: keeps `apply` from publishing a directory of the server by mistake.
 - `upstream_options`: the options of a service whose servers run elsewhere.
 - `sample_names`: the sample services, with their fleets and volumes.
+- `commands`: gives a shell to each command of a service that needs one.
 - `procfile`: parses a Procfile, and merges it into a `ServiceSpec`.
 """

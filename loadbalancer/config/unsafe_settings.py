@@ -14,6 +14,7 @@ from pydantic import BaseModel
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.config.access_controls import RESTRICTING_OPTIONS
+from loadbalancer.config.commands import check_commands
 from loadbalancer.config.ineffective_controls import check_controls
 from loadbalancer.config.options.data import DataOptions
 from loadbalancer.config.options.middleware import to_key
@@ -68,6 +69,7 @@ def list_unsafe_settings(
         *_check_entries(settings, env_sources),
         *_check_static(settings),
         *check_controls(settings, routes),
+        *check_commands(settings),
     ]
     if is_stray_default:
         problems += _check_stray_keys(settings)

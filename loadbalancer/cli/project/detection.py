@@ -114,9 +114,7 @@ def _guess_folder(directory: Path, host: str | None) -> Guess | None:
 
 def _join_steps(steps: list[str]) -> str:
     script = "\n".join(steps)
-
-    # `up` gives a command a shell only if it has an operator, such as this semicolon.
-    return f"set -e;\n{script}\n" if "\n" in script else script
+    return f"{script}\n" if "\n" in script else script
 
 
 def _adapt_to_containers(guess: Guess) -> Guess:

@@ -22,7 +22,6 @@ from loadbalancer.config.values.types import (
     Seconds,
     SecondsOrZero,
     ShortSeconds,
-    StrictCommandLine,
 )
 from loadbalancer.config.values.validators import check_log_size, check_memory
 
@@ -146,7 +145,7 @@ class OperationOptions(RolloutOptions, OptionGroup):
     )
 
     build_command: Annotated[
-        StrictCommandLine | None,
+        CommandLine | None,
         NeedsReplicas(),
         NeedsBackend(("process",), "applies only to processes; for containers, use the Dockerfile"),
         Guide("guides/run-commands.md#build-and-release-commands"),
@@ -159,7 +158,7 @@ class OperationOptions(RolloutOptions, OptionGroup):
     )
 
     release_command: Annotated[
-        StrictCommandLine | None,
+        CommandLine | None,
         NeedsReplicas(),
         Guide("guides/run-commands.md#build-and-release-commands"),
     ] = Field(

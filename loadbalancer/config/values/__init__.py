@@ -9,7 +9,9 @@ The modules, in reading order:
 - `path_patterns`: the syntax of the patterns in `private`.
 - `route_paths`: the paths of route tables, and where their redirects lead.
 - `mounts`: tells which data a volume mount refers to.
-- `command_line`: finds what a command line expects of a shell.
+- `shell`: the rule that decides whether a command gets a shell.
+- `shell_syntax`: finds the words, lines and last program of a command.
+- `command_line`: describes the mistakes in a command line without revealing a secret.
 - `cron_schedule`: evaluates cron schedules.
 - `htpasswd`: parses and generates htpasswd entries for basic auth.
 - `validators`: validates values in the syntax of `docker run`.

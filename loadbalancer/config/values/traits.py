@@ -164,9 +164,7 @@ class MayHoldSecret:
 
 @dataclass(frozen=True)
 class HoldsCommand:
-    """The value is a command line, which is split into words and run without a shell. If it needs one, `up`
-    wraps it first.
-    """
+    """The value is a command line. `config.commands` gives it a shell if it needs one."""
 
 
 @dataclass(frozen=True)

@@ -5,10 +5,12 @@ that is the server itself ignores them, so a job or a worker becomes a second se
 """
 
 import shlex
+from collections.abc import Mapping
 
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.values.command_line import mask_program
+from loadbalancer.config.values.shell import has_implied_shell
 
 _TIMEOUT_ADVICE = "if it needs longer, increase --before-timeout"
 
@@ -51,6 +53,31 @@ def describe_new_commands(spec: ServiceSpec, running: ServiceSpec, image: ImageR
     return (
         f"the image's entry point, {_find_program(spec, image)}, starts the server, and gets the command of "
         f"{', '.join([*workers, *jobs])} only as arguments; {advice}"
+    )
+
+
+def list_implied_shells(spec: ServiceSpec, job_commands: Mapping[str, str]) -> list[tuple[str, ServiceSpec]]:
+    """Return the key of each command that has a shell without an operator, and the spec in which it runs.
+
+    Args:
+        job_commands: The commands that the deployment runs, by key.
+    """
+    commands = {"command": spec.command, **job_commands}
+    commands |= {f"cron.{job.name}.command": job.command for job in spec.cron}
+    return [(key, spec) for key, command in commands.items() if has_implied_shell(command)] + [
+        (f"process.{process.name}.command", spec.for_process(process.name))
+        for process in spec.processes
+        if has_implied_shell(process.command)
+    ]
+
+
+def describe_implied_shell(key: str, spec: ServiceSpec, image: ImageRecord | None) -> str:
+    """Return an error message if an entry point would get the shell of the command `key`, or else ""."""
+    program = _find_program(spec, image)
+    return program and (
+        f"{key} needs a shell, but the entry point, {program}, would get that shell as its arguments; put "
+        "single quotes around a word with $, ~, # or a pattern, or, if the entry point runs its arguments, "
+        "write sh -c 'exec COMMAND'"
     )
 
 

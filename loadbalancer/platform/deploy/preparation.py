@@ -24,6 +24,7 @@ from loadbalancer.config.procfile import describe_postdeploy, lacks_web_line
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import is_sample
 from loadbalancer.config.static_data import UPLOADS_ADVICE, is_persistent
+from loadbalancer.config.values.shell import add_shell
 from loadbalancer.config.values.types import parse_weights
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.backend import FullBackend, resolve_version
@@ -33,8 +34,10 @@ from loadbalancer.fleet.model.external import describe_moved_weights
 from loadbalancer.platform.deploy.detached_data import DetachedData, find_detached_data
 from loadbalancer.platform.deploy.entry_point import (
     advise_on_timeout,
+    describe_implied_shell,
     describe_new_commands,
     has_new_commands,
+    list_implied_shells,
 )
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
 from loadbalancer.platform.deploy.new_volumes import inherit_seeded_volumes, seed_volumes
@@ -179,6 +182,7 @@ class VersionPreparation:
         await wait_for_first(self.cancelled, work=self._resolve(carried.version, base))
         new = self.resolved or carried.version
         _reject_lost_web_line(new, desired)
+        await self._reject_shell_as_arguments(new.spec, config, before)
         await self._obtain_certificates(new, desired)
 
         # A version that keeps the running replicas has nothing to build and nothing to migrate.
@@ -229,7 +233,7 @@ class VersionPreparation:
     ) -> str:
         """Return the `--before` command of this version, or an empty string. Note if it is skipped."""
         if requested:
-            return requested
+            return add_shell(requested, may_be_arguments=bool(carried.version.spec.image))
 
         configured = config.operation.before
         if not configured:
@@ -292,6 +296,14 @@ class VersionPreparation:
             old, new.spec, get_weights(desired.current), get_weights(new.number)
         ):
             self._warn(note)
+
+    async def _reject_shell_as_arguments(
+        self, spec: ServiceSpec, config: EffectiveConfig, before: str
+    ) -> None:
+        job_commands = {"before": before, "release-command": config.operation.release_command or ""}
+        for key, own_spec in list_implied_shells(spec, job_commands):
+            if problem := describe_implied_shell(key, own_spec, await self._find_image(own_spec)):
+                raise BadRequestError(problem, code=ErrorCode.INVALID_OPTION)
 
     async def _warn_about_entry_point(self, new: ServiceSpec, running: ServiceSpec) -> None:
         if not has_new_commands(new, running):

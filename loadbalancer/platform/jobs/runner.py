@@ -24,7 +24,8 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.jobs import JobState
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.config.values.command_line import ASSIGNMENT_PROBLEM, is_assignment
+from loadbalancer.config.values.command_line import ASSIGNMENT_PROBLEM
+from loadbalancer.config.values.shell_syntax import is_assignment
 from loadbalancer.errors import BackendError, ConflictError, LoadBalancerError, ShuttingDownError
 from loadbalancer.fleet.api_views import format_timestamp
 from loadbalancer.fleet.model.backend import FoundJob, FullBackend

@@ -19,6 +19,7 @@ from loadbalancer.config.loader.value_notices import check_values
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
+from loadbalancer.config.values.shell import add_shell
 from tests.support.assertions import assert_mentions
 from tests.support.folders import git, write_files
 from tests.support.harness import CommandResult, loadbalancer
@@ -93,7 +94,7 @@ def guess_for(files: dict[str, str]) -> Guess:
             {**package({}, devDependencies={"@11ty/eleventy": "3"}), ".eleventy.js": "dir: {output: 'out'}"},
             {
                 "static": "out",
-                "build-command": "set -e;\nnpm install --include=dev --no-audit\nnpx @11ty/eleventy\n",
+                "build-command": "npm install --include=dev --no-audit\nnpx @11ty/eleventy\n",
             },
         ),
         (package({"start": "nest start", "start:prod": "node dist/main"}), {"command": "npm run start:prod"}),
@@ -257,7 +258,7 @@ def test_build_has_one_step_on_each_line_and_stops_at_the_first_failure(files: d
         Path("bin", name).chmod(0o755)
     (service,), _ = read_services(read_project(Path("lb.toml")), ())
     build = subprocess.run(
-        shlex.split(service.options["build_command"]), env={"PATH": "bin"}, capture_output=True
+        shlex.split(add_shell(service.options["build_command"])), env={"PATH": "bin"}, capture_output=True
     )
 
     assert (build.returncode, build.stdout, service.warnings) == (3, b"step\n", [])

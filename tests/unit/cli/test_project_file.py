@@ -1,7 +1,5 @@
 """How `up` reads a project's files."""
 
-import json
-import shlex
 from pathlib import Path
 
 import pytest
@@ -40,35 +38,6 @@ def test_destination_shares_a_volume_only_if_its_own_file_says_so(key: str) -> N
 
     assert "shared_volume" not in read({"lb.test.toml": ""}, "test").options
     assert "shared_volume" in read({"lb.test.toml": f'service.app.{key} = "data"'}, "test").options
-
-
-@pytest.mark.parametrize(
-    ("key", "command", "script"),
-    [
-        ("command", "migrate && serve $PORT", "migrate && exec serve $PORT"),
-        ("command", "MODE=live serve", "MODE=live exec serve"),
-        ("release-command", "check &&\n migrate", "check &&\n exec migrate"),
-        ("release-command", "a && b\nc", "a && b\nc"),
-        ("process.worker.health-command", "ping | grep PONG", "ping | grep PONG"),
-        ("cron.dump.command", "dump > file", "exec dump > file"),
-    ],
-)
-def test_command_that_needs_a_shell_gets_one(key: str, command: str, script: str) -> None:
-    value = read({"lb.toml": f'[service.a]\nfolder = "."\n{key} = {json.dumps(command)}', "file": ""}).options
-    for name in key.replace("-", "_").split("."):
-        value = value[name]
-    assert shlex.split(str(value)) == ["/bin/sh", "-c", script]
-
-
-@pytest.mark.parametrize("command", ["serve $PORT", "sh -c 'a && b'", "serve --match=a|b", "mode=live"])
-def test_command_that_ran_without_a_shell_stays_as_it_is(command: str) -> None:
-    service = read({"lb.toml": f'[service.a]\nimage = "a"\ncommand = "{command}"'})
-    assert service.options["command"] == command
-
-
-def test_unclosed_quote_is_refused_before_a_shell_gets_it() -> None:
-    with expect_error(CommandError, ErrorCode.INVALID_OPTION, "command", "[service.a]"):
-        read({"lb.toml": '[service.a]\nimage = "a"\ncommand = "a && b \'c"'})
 
 
 def test_unexpanded_references_cause_warnings(monkeypatch: pytest.MonkeyPatch) -> None:

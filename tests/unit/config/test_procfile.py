@@ -1,11 +1,10 @@
 """Parsing of Procfiles, and how their process types combine with the configuration."""
 
-import shlex
-
 import pytest
 
-from loadbalancer.config.procfile import apply_procfile, parse_procfile, strip_procfile, wrap_in_shell
+from loadbalancer.config.procfile import apply_procfile, parse_procfile, strip_procfile
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec
+from loadbalancer.config.values.shell import add_procfile_shell
 
 TEXT = "web: gunicorn app:app -b :$PORT\nrelease: ./migrate é\nworker: celery -A shop worker\n"
 COMMANDS = {"web": "gunicorn app:app -b :$PORT", "release": "./migrate é", "worker": "celery -A shop worker"}
@@ -46,27 +45,6 @@ def test_error_names_the_line_but_not_its_content(line: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "marked",
-    [
-        "^app -b :${PORT:-5000} 2>&1 # it's; a comment",
-        "A='x; y' B=$(a && b) ^app -w $(nproc) \"a | b\"",
-        "cd web && ./migrate | cat; ^$PYTHON -m app",
-        "helper & ^app",
-        "app | tee log",
-        "exec app",
-        "app &",
-        "while true; do app; done",
-        "(app; true)",
-        "{ app; }",
-        "trap cleanup EXIT; app",
-    ],
-)
-def test_shell_is_replaced_by_the_last_program(marked: str) -> None:
-    argv = shlex.split(wrap_in_shell(marked.replace("^", "")))
-    assert argv == ["/bin/sh", "-c", marked.replace("^", "exec ")]
-
-
-@pytest.mark.parametrize(
     "configured",
     [
         ServiceSpec(procfile="Procfile"),
@@ -84,7 +62,9 @@ def test_configuration_wins_and_can_be_recovered(configured: ServiceSpec, comman
     assert spec.command == configured.command or not configured.command
     (worker,) = spec.processes
     table = configured.get_process("worker") or ProcessSpec(name="worker")
-    assert worker == table.model_copy(update={"command": table.command or wrap_in_shell(commands["worker"])})
+    assert worker == table.model_copy(
+        update={"command": table.command or add_procfile_shell(commands["worker"])}
+    )
 
 
 def test_table_needs_a_command_from_somewhere() -> None:

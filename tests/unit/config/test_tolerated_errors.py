@@ -10,7 +10,6 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.sources import load_configuration
-from loadbalancer.config.procfile import wrap_in_shell
 from loadbalancer.config.services import Configuration
 from loadbalancer.config.values.env_file import MAX_ENV_FILE_BYTES
 from loadbalancer.config.values.types import parse_weights
@@ -22,73 +21,6 @@ JOB = 'schedule = "@daily"\ncommand = "work"\n'
 
 def load(text: str, options: dict[str, Any] | None = None, **environ: str) -> Configuration:
     return load_configuration(options or {}, None, environ, table=tomllib.loads(text))
-
-
-@pytest.mark.parametrize(
-    ("command", "operator"),
-    [
-        ("echo s3cret > dump.sql && touch uploaded", ">"),
-        ("dump s3cret>>file", ">>"),
-        ("dump s3cret 2>&1", ">"),
-        ("restore s3cret <dump.sql", "<"),
-        ("dump s3cret|gzip", "|"),
-        ("migrate --key=s3cret&&serve", "&&"),
-        ("migrate s3cret || true", "||"),
-        ("migrate --key=s3cret; serve", ";"),
-        ("work s3cret & serve", "&"),
-        ("dump s3cret --file=db-$(date).sql", "$("),
-        ("dump s3cret `date`", "`"),
-        ("sh -c 'dump s3cret' > file", ">"),
-        ("find s3cret -exec rm {} ; ; sync", ";"),
-    ],
-)
-def test_warns_about_a_shell_operator(command: str, operator: str) -> None:
-    configuration = load("", {"command": command})
-    (warning,) = configuration.warnings
-    assert_mentions(warning.message, "--command", f" {operator},", "sh -c")
-    assert "s3cret" not in warning.message
-    assert configuration.settings.command == command
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        "sh -c 'a > b && c'",
-        'sh -c "a \\"x\\" | b $(date)"',
-        "sh -c 'a &&\n b'",
-        "find . -name '*.tmp' -exec rm {} ; -exec echo {} \\;",
-        "grep '|' \">\" \\&",
-        "curl http://host/?a=1&b=2",
-        "pip install django>=5,<6 flask<4",
-        "serve --match=a|b --dsn=Server=x;Database=y;",
-        "gunicorn shop:create_app() --bind :${PORT}",
-        wrap_in_shell("migrate && dump 'a b' > file; serve | tee log"),
-    ],
-)
-def test_accepts_a_command_that_needs_no_further_shell(command: str) -> None:
-    assert load("", {"command": command}).warnings == ()
-
-
-@pytest.mark.parametrize(
-    ("text", "key"),
-    [
-        ("[service.shop]\ncommand = {}", "command in [service.shop]"),
-        (SHOP + "before = {}", "before in"),
-        (SHOP + "build-command = {}", "build-command"),
-        (SHOP + "release-command = {}", "release-command"),
-        (SHOP + "[service.shop.process.mail]\ncommand = {}", "process.mail.command"),
-        (SHOP + '[service.shop.process.mail]\ncommand = "a"\nhealth-command = {}', "mail.health-command"),
-        (SHOP + '[service.shop.cron.dump]\nschedule = "@daily"\ncommand = {}', "cron.dump.command"),
-    ],
-)
-def test_checks_every_command_of_the_file(text: str, key: str) -> None:
-    (warning,) = load(text.format(json.dumps("a > b"))).warnings
-    assert_mentions(warning.message, key)
-
-
-def test_checks_commands_in_variables() -> None:
-    (warning,) = load(SHOP, LB_SERVICE_SHOP_RELEASE_COMMAND="a && b").warnings
-    assert_mentions(warning.message, "LB_SERVICE_SHOP_RELEASE_COMMAND")
 
 
 @pytest.mark.parametrize("table", ["", '[service.shop.process.mail]\ncommand = "work"\n'])

@@ -21,7 +21,6 @@ def test_only_a_name_is_shown(word: str, shown: str) -> None:
     assert mask_program(word) == shown
 
 
-@pytest.mark.parametrize("command", ["KEY=hunter2 prog", "prog 'hunter2"])
 @pytest.mark.parametrize(
     "key",
     [
@@ -32,11 +31,10 @@ def test_only_a_name_is_shown(word: str, shown: str) -> None:
     ],
 )
 @pytest.mark.virtual_time
-async def test_invalid_command_is_not_quoted(world: ControlPlaneRig, key: str, command: str) -> None:
+async def test_invalid_command_is_not_quoted(world: ControlPlaneRig, key: str) -> None:
     with pytest.raises(SettingsError, match=key.rpartition("\n")[2]) as raised:
-        await world.start(f'{service_table("shop")}{key} = "{command}"\n')
+        await world.start(service_table("shop") + f'{key} = "prog \'hunter2"\n')
     assert "hunter2" not in str(raised.value)
-    assert (ASSIGNMENT_PROBLEM in str(raised.value)) == command.startswith("KEY=")
 
 
 @pytest.mark.virtual_time

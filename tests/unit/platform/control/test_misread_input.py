@@ -11,7 +11,6 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.folders import procfile_reader
 from loadbalancer.cli.commands.deploy import deploy
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.platform.deploy.request import DeploymentRequest
 from tests.support.assertions import assert_mentions
 from tests.support.control.rig import ControlPlaneRig, service_table
 
@@ -21,25 +20,6 @@ def use_procfile(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
         return text.encode()
 
     monkeypatch.setattr(procfile_reader, "_read_from_image", read)
-
-
-@pytest.mark.virtual_time
-async def test_start_warns_about_a_shell_operator_and_apply_rejects_it(world: ControlPlaneRig) -> None:
-    await world.start(service_table("shop", command="serve > log"))
-    assert world.logged(LogCode.CONFIG_WARNING)
-    assert await world.request("shop") == "shop"
-    table = tomllib.loads(service_table("shop", image="shop:2", command="serve > log"))
-    status, message = await world.admin_request("PUT", "/lb/services", table)
-    assert status == 400
-    assert_mentions(message, "sh -c")
-    await world.settle()
-    assert world.running_images() == {"shop": ["shop:1"]}
-
-
-@pytest.mark.parametrize("field", ["command", "before"])
-def test_deploy_runs_a_command_with_an_operator_in_a_shell(field: str) -> None:
-    request = DeploymentRequest.model_validate({field: "a && b"})
-    assert getattr(request, field) == "/bin/sh -c 'a && exec b'"
 
 
 @pytest.mark.virtual_time

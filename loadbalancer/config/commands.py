@@ -1,0 +1,93 @@
+"""Applies the rule of `values.shell` to every command among a service's options. No I/O."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from typing import Any, TypeVar
+
+from pydantic import BaseModel
+
+from loadbalancer.config.options.middleware import to_key
+from loadbalancer.config.settings import GLOBAL_OPTIONS, Settings
+from loadbalancer.config.values.shell import add_shell, needs_shell
+from loadbalancer.config.values.traits import HoldsCommand, collect_traits
+
+Options = TypeVar("Options", bound=BaseModel)
+
+NO_SHELL_PROBLEM = (
+    "has shell syntax, but gets further arguments, and so runs without a shell; put that word in single "
+    "quotes, or move the command into a script"
+)
+
+_Path = tuple[str, ...]
+"""The field names that lead to a command, such as `("cron", "dump", "command")`."""
+
+
+def add_shells(settings: Settings) -> Settings:
+    """Return `settings` with a shell for each command that needs one.
+
+    A refused command stays as it is, because a stored one must start. `check_commands` reports it.
+    """
+    changes = {}
+    for path, command in _iter_commands(settings):
+        with suppress(ValueError):
+            changes[path] = _add_shell(settings, path, command)
+    return _replace(settings, changes)
+
+
+def check_commands(settings: Settings) -> Iterator[tuple[str, str]]:
+    """Yield the key and the problem of each command that cannot get the shell that it needs."""
+    for path, command in _iter_commands(settings):
+        try:
+            _add_shell(settings, path, command)
+        except ValueError as error:
+            yield ".".join((*path[:-1], to_key(path[-1]))), str(error)
+
+
+def keep_stored_commands(options: Options, stored: Options) -> Options:
+    """Return `options` without each shell that is a command's only difference from the `stored` options.
+
+    An earlier release has stored such a command, and a start must not take its shell for an edit.
+    """
+    new = dict(_iter_commands(options))
+    changes = {}
+    for path, command in _iter_commands(stored):
+        with suppress(ValueError):
+            if new.get(path) in {add_shell(command, may_be_arguments=value) for value in (False, True)}:
+                changes[path] = command
+    return _replace(options, changes)
+
+
+def _add_shell(settings: Settings, path: _Path, command: str) -> str:
+    if path[-1] != "entrypoint":
+        may_be_arguments = path in (("command",), ("before",)) and settings.effective_backend() != "process"
+        return add_shell(command, may_be_arguments=may_be_arguments)
+
+    if needs_shell(command):
+        raise ValueError(NO_SHELL_PROBLEM)
+    return add_shell(command, may_be_arguments=True)  # This only joins continued lines.
+
+
+def _iter_commands(options: BaseModel, path: _Path = ()) -> Iterator[tuple[_Path, str]]:
+    for name in _list_command_options(type(options)):
+        if command := getattr(options, name):
+            yield (*path, name), command
+
+    for kind in ("process", "cron"):
+        for label, table in getattr(options, kind, {}).items():
+            yield from _iter_commands(table, (kind, label))
+
+
+@cache
+def _list_command_options(model: type[BaseModel]) -> list[str]:
+    return [name for name in collect_traits(model, HoldsCommand) if name not in GLOBAL_OPTIONS]
+
+
+def _replace(options: Options, changes: Mapping[_Path, str]) -> Options:
+    for path, command in changes.items():
+        update: dict[str, Any] = {path[-1]: command}
+        if len(path) > 1:
+            tables = getattr(options, path[0])
+            update = {path[0]: tables | {path[1]: tables[path[1]].model_copy(update=update)}}
+        options = options.model_copy(update=update)
+    return options

@@ -1,0 +1,115 @@
+"""Each way to send a command gives it the same shell, and a stored command keeps its arguments."""
+
+import signal
+import tomllib
+
+import pytest
+
+from loadbalancer.config import unsafe_settings
+from loadbalancer.config.image_record import ImageRecord
+from loadbalancer.config.loader import sources
+from loadbalancer.config.values.shell import add_shell
+from tests.support.control.rig import ServiceBackend, service_table
+
+pytestmark = pytest.mark.virtual_time
+
+COMMAND = "serve $NAME *.py"
+CRON = '[service.shop.cron.copy]\nschedule = "@daily"\ncommand = "rm a\\ncp b a"\n'
+
+
+def get_version(world):
+    return world.controllers["shop"].service.desired.current_version
+
+
+async def start_earlier_release(world, monkeypatch, text):
+    with monkeypatch.context() as patch:
+        patch.setattr(sources, "add_shells", lambda settings: settings)
+        patch.setattr(unsafe_settings, "check_commands", lambda settings: ())
+        await world.start(text)
+        await world.settle()
+
+
+async def send(world, how, command):
+    """Change the command of the service, and return the error, if any."""
+    text = service_table("shop", command=command)
+    status, body = 200, ""
+    if how == "deploy":
+        status, body = await world.admin_request("POST", "/shop/deploy", {"command": command})
+    elif how == "apply":
+        status, body = await world.admin_request("PUT", "/lb/services", tomllib.loads(text))
+    elif how == "reload":
+        world.file.write_text(text)
+        world.lb.signal(signal.SIGHUP)
+    else:
+        await world.restart(how, text)
+    await world.settle()
+    return str(body) if status >= 400 else await world.get_config_errors()
+
+
+@pytest.mark.parametrize("how", ["apply", "reload", "stop"])
+async def test_one_rule_for_each_way_to_send_a_command(world, how):
+    await world.start(service_table("shop"))
+
+    error = await send(world, how, "serve s3cret$word")
+    assert ("single quotes" in error, "s3cret" in error) == (True, False)
+    assert get_version(world).number == 1
+
+    assert not await send(world, how, "migrate # it's first\nserve $NAME")
+    assert get_version(world).spec.command == add_shell("migrate # it's first\nserve $NAME")
+
+
+@pytest.mark.parametrize("how", ["stop", "takeover", "reload"])
+@pytest.mark.parametrize("command", [COMMAND, "serve | log", "serve --origin *"])
+async def test_stored_command_keeps_its_arguments(world, monkeypatch, how, command):
+    await start_earlier_release(world, monkeypatch, service_table("shop", command=command) + CRON)
+    stored = get_version(world)
+    assert (stored.spec.command, stored.spec.cron[0].command) == (command, "rm a\ncp b a")
+
+    for _ in range(2):
+        if how == "reload":
+            world.lb.signal(signal.SIGHUP)
+        else:
+            await world.restart(how)
+        await world.settle()
+        assert (get_version(world), await world.get_config_errors()) == (stored, "")
+
+
+async def test_apply_gives_a_stored_command_its_shell_for_good(world, monkeypatch):
+    await start_earlier_release(world, monkeypatch, service_table("shop", command=COMMAND))
+
+    await send(world, "apply", COMMAND)
+    await world.restart("stop")
+    await world.settle()
+    assert get_version(world).spec.command == add_shell(COMMAND)
+
+
+@pytest.mark.parametrize(
+    ("key", "lines", "is_refused"),
+    [
+        ("command", 'command = "serve $s3cret"', True),
+        ("release-command", 'release-command = "migrate ~/s3cret"', True),
+        ("cron.copy.command", CRON, True),
+        ("process.mail.command", 'process.mail.command = "mail *.s3cret"', True),
+        ("", 'process.mail.command = "mail *.txt"\nprocess.mail.entrypoint = ""', False),
+        ("", 'command = "serve $NAME"\nentrypoint = ""', False),
+        ("", 'command = "mode=live --origin=* \\n --port $PORT"', False),
+        ("", 'command = "migrate && serve"', False),
+    ],
+)
+async def test_entry_point_gets_no_shell_in_place_of_its_arguments(
+    world, monkeypatch, key, lines, is_refused
+):
+    async def find_image(backend, spec):
+        return ImageRecord(spec.image, entrypoint=("/app",), has_command=True)
+
+    monkeypatch.setattr(ServiceBackend, "find_image", find_image)
+    await world.start(service_table("shop"))
+
+    await world.apply(service_table("shop", image="shop:2") + lines)
+    await world.settle()
+
+    assert get_version(world).image == ("shop:1" if is_refused else "shop:2")
+    if is_refused:
+        reason = str(await world.call("GET", ""))
+        assert f"{key} needs a shell, but the entry point, /app," in reason
+        assert "s3cret" not in reason
