@@ -30,12 +30,13 @@ from analysis.simulation.clients import Client
 from analysis.simulation.completion_order import install_ordered_as_completed
 from analysis.simulation.error_messages import describe_error
 from analysis.simulation.hazards import NETWORK_AND_CRASHES, Hazards
-from analysis.simulation.text_file import decode_text
+from analysis.simulation.text_file import read_text
 from analysis.simulation.work_limit import COUNTER_NAME, WorkMeter, instrument_loops
 from server.cluster.node import Node
 
 BUILTIN_DIR = Path(__file__).parent / "algorithms"
 BUILTIN_PACKAGE = "analysis.simulation.algorithms"
+MAX_PROGRAM_BYTES = 1024 * 1024
 
 _DISTRIBUTED_GAME_IMPORT = re.compile(r"^from (src\.)?engine\.(node|contracts|web_server) ", re.MULTILINE)
 _DISTRIBUTED_GAME_METHODS = {"Read": "process_read_request", "Write": "process_write_request"}
@@ -130,14 +131,13 @@ def load_algorithm(name: str) -> Algorithm:
     if name in list_builtin_algorithms():
         return algorithm_from_module(importlib.import_module(f"{BUILTIN_PACKAGE}.{name}"), name)
     try:
-        data = Path(name).read_bytes()
-    except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else error
+        with Path(name).open("rb") as file:
+            source = read_text(file, MAX_PROGRAM_BYTES)
+    except OSError as error:
+        names = ", ".join(list_builtin_algorithms())
         raise AlgorithmError(
-            f"{name}: {reason}; give the path of a file, or one of {', '.join(list_builtin_algorithms())}"
+            f"{name}: {error.strerror}; give the path of a file, or one of {names}"
         ) from None
-    try:
-        source = decode_text(data)
     except ValueError as error:
         raise AlgorithmError(f"{name}: {error}") from None
     return compile_algorithm(source, name, Path(name).stem)

@@ -31,7 +31,7 @@ from analysis.simulation.run import SimulationOutcome
 from analysis.simulation.search import format_count
 from analysis.simulation.settings import Settings
 from analysis.simulation.stdout_redirect import stdout_to_stderr
-from analysis.simulation.text_file import decode_text
+from analysis.simulation.text_file import read_text
 from analysis.simulation.watchdog import (
     STALL_TIMEOUT_SECONDS,
     CpuTimeoutError,
@@ -412,6 +412,6 @@ def format_outcome(outcome: SimulationOutcome) -> str:
 def replay_command(trace: BinaryIO, out: Path) -> None:
     """Render a simulator TRACE as OUT, an HTML file that works offline."""
     try:
-        replay.write(decode_text(trace.read()).split("\n"), out)
+        replay.write(read_text(trace, replay.MAX_TRACE_BYTES).split("\n"), out)
     except (replay.ReplayError, OSError, ValueError) as error:
         raise click.UsageError(str(error)) from None

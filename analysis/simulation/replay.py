@@ -18,6 +18,8 @@ from analysis.simulation.trace import counts_toward_limit
 STATIC_DIR = Path(__file__).parent / "page" / "static"
 MAX_EVENTS = 500_000
 """Maximum number of events in a replay. A browser takes a few seconds to load that many."""
+MAX_TRACE_BYTES = 256 * 1024 * 1024
+"""Maximum size of a trace file. The replay holds it in one string, whose length browsers limit."""
 
 
 class ReplayError(Exception):
@@ -93,7 +95,7 @@ def _to_json_array(trace: Iterable[str]) -> str:
             is_valid = isinstance(event["e"], str) and (
                 bool(lines) or (event["e"], event["version"]) == ("run", 1)
             )
-        except (ValueError, KeyError, TypeError):
+        except (ValueError, KeyError, TypeError, RecursionError):
             is_valid = False
         if not is_valid:
             raise ReplayError(f"this is not a version 1 trace: line {number} is not a valid event")

@@ -2,17 +2,22 @@
 
 import io
 import json
+from typing import BinaryIO
 
 
-def decode_text(data: bytes) -> str:
+def read_text(file: BinaryIO, max_bytes: int) -> str:
     """Decode a file as `json` would, and convert all line endings to line feeds.
 
     PowerShell's `--task > mine.py` writes UTF-16, which Python's own reader of source files refuses. The load
     balancer uses `webencodings`, but the simulator must run with no package except `click`.
 
     Raises:
-        ValueError: The contents are not text.
+        ValueError: The contents are not text, or are larger than `max_bytes`.
     """
+    data = file.read(max_bytes + 1)
+    if len(data) > max_bytes:
+        raise ValueError(f"the file has more than {max_bytes:,} bytes; give a smaller one")
+
     try:
         text = io.TextIOWrapper(io.BytesIO(data), json.detect_encoding(data)).read()
     except UnicodeDecodeError as error:

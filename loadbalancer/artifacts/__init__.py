@@ -10,6 +10,7 @@ The modules, in reading order:
 - `disk`: file I/O in a thread, with readable errors.
 - `image`: image metadata, and the archives of `docker save` and `docker load`.
 - `manifest`: the folder manifest, and validation of its paths and links.
+- `folder_depth`: refuses a folder that is nested too deeply.
 - `file_selection`: selects the files of a folder to upload.
 - `missed_exclusions`: finds exclusions that do not exclude what they name.
 - `withheld_files`: finds the configuration and secret files that are never published.

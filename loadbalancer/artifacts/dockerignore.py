@@ -4,6 +4,8 @@ import os
 import re
 from pathlib import Path
 
+from loadbalancer.config.values.text_file import MAX_IGNORE_FILE_BYTES, read_bytes
+
 _WILDCARDS = {"**/": "(?:.*/)?", "**": "(?:.*/)?", "*": "[^/]*", "?": "[^/]"}
 _TOKEN = re.compile(r"\*\*/?|[*?]|\[[^\]]+\]|\\?.", re.DOTALL)
 
@@ -22,7 +24,9 @@ def is_in_build_context(context: Path, dockerfile: Path, name: str) -> bool:
     """
     own = dockerfile.with_name(f"{dockerfile.name}.dockerignore")
     files = [context / ".dockerignore", *([own] if own.is_file() else [])]
-    return not all(file.is_file() and _is_ignored(file.read_bytes(), name) for file in files)
+    return not all(
+        file.is_file() and _is_ignored(read_bytes(file, MAX_IGNORE_FILE_BYTES), name) for file in files
+    )
 
 
 def _is_ignored(rules: bytes, name: str) -> bool:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.dockerignore import is_in_build_context
+from loadbalancer.artifacts.folder_depth import walk_folder
 from loadbalancer.config.values.text_file import NotTextError, read_text, read_toml
 from loadbalancer.errors import BadRequestError
 
@@ -74,9 +75,9 @@ class WithheldFiles:
         This applies even if the Dockerfile does not copy the file. Knowing that would take a Dockerfile
         parser, whereas the user needs only one line in `.dockerignore`.
         """
-        for directory, subdirectories, _ in os.walk(self._top):
-            self._inspect_directory(Path(directory))
-            relative = Path(directory).relative_to(self._top)
+        for directory, subdirectories, _ in walk_folder(self._top):
+            self._inspect_directory(directory)
+            relative = directory.relative_to(self._top)
             subdirectories[:] = [
                 name
                 for name in subdirectories

@@ -4,7 +4,7 @@
 """
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from loadbalancer.config.lints.entries import find_labeled_control
 from loadbalancer.config.lints.headers import describe_header_pattern, describe_kept_header
@@ -26,8 +26,9 @@ from loadbalancer.config.values.validators import get_entry_name
 def check_controls(settings: Settings, routes: RouteSettings) -> Iterator[tuple[str, str]]:
     """Yield the key and the problem of each such value of a service."""
     prefixes = () if routes.strip_path else routes.paths
+    entries = set(settings.private)
     problems = {
-        "private": [_describe_private_entry(entry, settings.private, prefixes) for entry in settings.private],
+        "private": [_describe_private_entry(entry, entries, prefixes) for entry in settings.private],
         "path": [*map(_describe_service_path, routes.paths)] if settings.is_protected else [],
         "route": [_describe_route(path) for path, route in settings.route.items() if route.has_controls],
         "forward-auth": [_describe_auth_url(settings.forward_auth)],
@@ -40,13 +41,13 @@ def check_controls(settings: Settings, routes: RouteSettings) -> Iterator[tuple[
     return ((key, problem) for key, found in problems.items() for problem in found if problem)
 
 
-def _describe_private_entry(entry: str, entries: Sequence[str], prefixes: Sequence[str]) -> str:
+def _describe_private_entry(entry: str, entries: Collection[str], prefixes: Sequence[str]) -> str:
     """Check an entry of `private`. `prefixes` are the service's paths, unless it strips them."""
     if problem := describe_placeholder(entry):
         return f"{entry} {problem}"
 
     # Beside `/.env`, the entry `/.env.*` is meant as a pattern, and not as a regular expression.
-    is_beside_stem = entry.partition(".*")[0] in {*entries} - {entry}
+    is_beside_stem = ".*" in entry and entry.partition(".*")[0] in entries
     meant = [entry] if is_beside_stem else guess_private_paths(entry)
     if not meant:
         return f"{entry} blocks no other path; list the paths, or protect the whole service with allow"

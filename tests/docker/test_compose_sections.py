@@ -56,3 +56,11 @@ def test_a_control_survives_an_override_file_or_is_refused(tag):
     project = load_project(ComposeOptions())
     _, is_refused = check(project)
     assert is_refused != ("private" in project.model["x-loadbalancer"])
+
+
+@pytest.mark.parametrize("levels", [60, 1500])
+def test_deep_nesting_is_refused(levels):
+    Path("compose.yaml").write_text(f"{SERVICES}x-deep: {'[' * levels}{']' * levels}\n")
+
+    with pytest.raises(ProjectRefusedError, match="50 levels"):
+        load_project(ComposeOptions())

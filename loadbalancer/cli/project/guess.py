@@ -1,11 +1,11 @@
 """The result of a rule of `init`, and what several rules share."""
 
-import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from loadbalancer.artifacts.file_selection import EXCLUDED_FOLDER_MARKERS, EXCLUDED_NAMES
+from loadbalancer.artifacts.folder_depth import walk_folder
 
 Value = str | int | bool | list[str] | dict[str, str]
 
@@ -56,13 +56,13 @@ def list_program_files(path: Path) -> list[Path]:
         return [path] if path.name.endswith(_PROGRAM_SUFFIXES) else []
 
     programs = []
-    for parent, directories, names in os.walk(path):
+    for parent, directories, names in walk_folder(path):
         if not set(names).isdisjoint(EXCLUDED_FOLDER_MARKERS):
             directories.clear()
             continue
 
         directories[:] = [name for name in directories if name[0] != "." and name not in EXCLUDED_NAMES]
-        programs += [Path(parent, name) for name in names if name.lower().endswith(_PROGRAM_SUFFIXES)]
+        programs += [parent / name for name in names if name.lower().endswith(_PROGRAM_SUFFIXES)]
     return sorted(file for file in programs if file.is_file() and not file.name.startswith("."))
 
 

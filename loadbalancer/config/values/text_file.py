@@ -11,8 +11,11 @@ import webencodings
 MAX_TEXT_BYTES = 64 * 1024 * 1024
 """A larger file was named by mistake, and might not fit into memory."""
 
-MAX_TOML_DEPTH = 50
-"""No key needs a fifth of this, and the code that checks a table is recursive."""
+MAX_IGNORE_FILE_BYTES = 1024 * 1024
+"""Each pattern of a `.gitignore` or `.dockerignore` becomes a regular expression."""
+
+MAX_NESTING = 50
+"""The most levels of a TOML or JSON document. No key needs a fifth of this, and the checks are recursive."""
 
 _MISREAD_CRLF = b"\r\n".decode("utf-16-le")
 """This code point is unassigned, so no real text has it."""
@@ -78,11 +81,8 @@ def _normalize_newlines(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_text(path: str | Path, *, max_bytes: int | None = MAX_TEXT_BYTES) -> str:
-    """Read a file, and decode it with `decode_text`.
-
-    Args:
-        max_bytes: The size above which the file is refused without being read to its end.
+def read_bytes(path: str | Path, max_bytes: int | None) -> bytes:
+    """Read a file that a user has named. One above `max_bytes` is refused without being read to its end.
 
     Raises:
         ValueError: The file cannot be read. The message has the path and the reason.
@@ -90,18 +90,24 @@ def read_text(path: str | Path, *, max_bytes: int | None = MAX_TEXT_BYTES) -> st
     try:
         with Path(path).open("rb") as file:
             data = file.read(-1 if max_bytes is None else max_bytes + 1)
-
-        if max_bytes is not None and len(data) > max_bytes:
-            raise ValueError(f"it has more than {max_bytes:,} bytes; move large values to files of their own")
-        return decode_text(data)
     except FileNotFoundError as error:
         raise MissingFileError(f"cannot read {path}: {error.strerror}") from None
     except OSError as error:
         raise ValueError(f"cannot read {path}: {error.strerror}") from None
-    except NotTextError as error:
-        raise NotTextError(f"cannot read {path}: {error}") from None
     except ValueError as error:
         raise ValueError(f"cannot read {path}: {error}") from None
+
+    if max_bytes is not None and len(data) > max_bytes:
+        raise ValueError(f"cannot read {path}: it has more than {max_bytes:,} bytes; make it smaller")
+    return data
+
+
+def read_text(path: str | Path, *, max_bytes: int | None = MAX_TEXT_BYTES) -> str:
+    """Read a file with `read_bytes`, and decode it with `decode_text`."""
+    try:
+        return decode_text(read_bytes(path, max_bytes))
+    except NotTextError as error:
+        raise NotTextError(f"cannot read {path}: {error}") from None
 
 
 def read_toml(path: str | Path) -> dict[str, Any]:
@@ -111,7 +117,7 @@ def read_toml(path: str | Path) -> dict[str, Any]:
         ValueError: The file cannot be read. The message has the path, the reason and the position.
     """
     text = read_text(path)
-    too_deep = ValueError(f"{path} nests keys or arrays more than {MAX_TOML_DEPTH} levels deep; flatten them")
+    too_deep = ValueError(f"{path} nests keys or arrays more than {MAX_NESTING} levels deep; flatten them")
     if _has_overlong_key(text):
         raise too_deep
 
@@ -127,27 +133,28 @@ def read_toml(path: str | Path) -> dict[str, Any]:
             message += f"; {hint}"
         raise ValueError(message) from None
 
-    if _is_too_deep(table):
+    if is_too_deep(table):
         raise too_deep
     return table
 
 
 def _has_overlong_key(text: str) -> bool:
     """Return whether a dotted key has too many parts. The parser's memory grows with their square."""
-    if text.count(".") <= MAX_TOML_DEPTH:
+    if text.count(".") <= MAX_NESTING:
         return False
 
     # Outside strings and comments, only a key has more than one dot.
     pieces = re.split(r"[\n=,]", _TOML_TOKEN.sub("_", text))
-    return any(piece.count(".") > MAX_TOML_DEPTH for piece in pieces)
+    return any(piece.count(".") > MAX_NESTING for piece in pieces)
 
 
-def _is_too_deep(value: object, depth: int = 0) -> bool:
+def is_too_deep(value: object, depth: int = 0) -> bool:
+    """Return whether a parsed document has more than `MAX_NESTING` levels."""
     if not isinstance(value, dict | list):
         return False
 
     items = value.values() if isinstance(value, dict) else value
-    return depth > MAX_TOML_DEPTH or any(_is_too_deep(item, depth + 1) for item in items)
+    return depth > MAX_NESTING or any(is_too_deep(item, depth + 1) for item in items)
 
 
 def describe_lookalike(text: str, position: int) -> str:

@@ -47,6 +47,20 @@ def test_command_writes_replay_or_fails(tmp_path: Path) -> None:
     assert "version 1" in refused.output
 
 
+def test_rejects_a_deeply_nested_event() -> None:
+    with pytest.raises(replay.ReplayError, match="line 2"):
+        replay.make([sample_trace()[0], "[" * 100_000])
+
+
+def test_rejects_a_huge_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(replay, "MAX_TRACE_BYTES", 1000)
+    trace = tmp_path / "trace.jsonl"
+    trace.write_text("\n" * 1001)
+
+    refused = CliRunner().invoke(commands, ["replay", str(trace), str(tmp_path / "replay.html")])
+    assert "more than 1,000 bytes" in refused.output
+
+
 def test_enforces_event_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replay, "MAX_EVENTS", 10)
     with pytest.raises(replay.ReplayError, match=r"\b10\b"):

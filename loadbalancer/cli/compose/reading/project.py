@@ -18,6 +18,7 @@ from loadbalancer.cli.compose.reading.choices import Choices, ComposeOptions, re
 from loadbalancer.cli.compose.reading.model import Model, ProjectRefusedError, repair_model
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.steps import Step
+from loadbalancer.config.values.text_file import MAX_NESTING, is_too_deep
 
 STDERR_FD = 2
 
@@ -101,7 +102,7 @@ class ComposeProject:
         options = self.options.model_copy(update={"files": (file,), "project_name": self.name})
         argv = [*options.to_arguments(), f"--project-directory={self.directory}", "config", "--format=json"]
         result = _call_compose([*argv, "--no-consistency"], None, subprocess.PIPE, subprocess.DEVNULL)
-        return {} if result.returncode else dict(json.loads(result.stdout))
+        return {} if result.returncode else _parse_model(result.stdout)
 
     def _get_model_options(self, model: Model) -> list[str]:
         profiles = {name for service in model["services"].values() for name in service.get("profiles", ())}
@@ -236,7 +237,19 @@ def _read_model(options: ComposeOptions) -> Model:
         raise ProjectRefusedError(
             f"`docker compose{used} config` failed; see its message above", code=ErrorCode.INVALID_CONFIG_FILE
         )
-    return repair_model(json.loads(result.stdout))
+    return repair_model(_parse_model(result.stdout))
+
+
+def _parse_model(text: str) -> Model:
+    with suppress(RecursionError):
+        model: Model = json.loads(text)
+        if not is_too_deep(model):
+            return model
+
+    raise ProjectRefusedError(
+        f"the Compose files nest keys or lists more than {MAX_NESTING} levels deep; flatten them",
+        code=ErrorCode.INVALID_CONFIG_FILE,
+    )
 
 
 def _run_compose(
