@@ -26,7 +26,7 @@ UNSUPPORTED_MEDIA_TYPE = 415
 async def request_page(
     instance: Instance, request: PageRequest, configured_headers: Sequence[str], timeout: float
 ) -> PageResponse:
-    """Return the replica's response, or the server error to which its redirects lead.
+    """Return the replica's response, or the server error or debug page to which its redirects lead.
 
     A 4xx after a redirect proves nothing, because the target may need a cookie or belong to another service.
 
@@ -41,7 +41,7 @@ async def request_page(
             break
         request = target
         response = await _request_once(instance, request, configured_headers, timeout)
-        if response.is_server_error:
+        if response.is_server_error or response.is_debug_page:
             return replace(response, redirected_to=request.path.partition("?")[0])
     return first
 
@@ -82,7 +82,8 @@ async def _send_http1(
 ) -> PageResponse:
     lines = "".join(f"{name.title()}: {value}\r\n" for name, value in headers)
     exchange = HeartbeatProtocol(
-        f"GET {request.target} HTTP/1.1\r\n{lines}Connection: close\r\n\r\n".encode()
+        f"GET {request.target} HTTP/1.1\r\n{lines}Connection: close\r\n\r\n".encode(),
+        reads_body=request.reads_body,
     )
     with closing(exchange):
         await connect(exchange, instance.host, instance.port, instance.origin)
@@ -90,7 +91,8 @@ async def _send_http1(
     if isinstance(exchange.response, HeartbeatResponse):
         if exchange.has_eof and exchange.response.lacks_body:
             return PageResponse(error="the body was cut short")
-        return PageResponse(exchange.response.status, location=exchange.response.location)
+        body = exchange.received if request.reads_body else b""
+        return PageResponse(exchange.response.status, location=exchange.response.location, body=body)
     return PageResponse(error=exchange.response or "the connection was closed")
 
 
@@ -104,7 +106,9 @@ async def _send_http2(
         (":authority", dict(headers).get("host", request.host)),
         *((name, value) for name, value in headers if name != "host"),
     ]
-    response = await send_http2_request(instance.host, instance.port, instance.origin, head)
+    response = await send_http2_request(
+        instance.host, instance.port, instance.origin, head, reads_body=request.reads_body
+    )
 
     if response.reset_code is not None:  # gRPC's C core treats a GET this way.
         return PageResponse(error="the stream was reset", is_grpc=True)
@@ -114,4 +118,5 @@ async def _send_http2(
         status,
         is_grpc="grpc-status" in response.headers or status == UNSUPPORTED_MEDIA_TYPE,
         location=response.headers.get("location", "") if 300 <= status < 400 else "",
+        body=response.body,
     )

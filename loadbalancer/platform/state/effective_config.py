@@ -21,12 +21,14 @@ class EffectiveConfig:
         pool: What the core needs of it, such as the hash ring.
         page_requests: The requests with which a new version is checked before it gets traffic.
         project: The project whose `up` has set the configuration, or empty.
+        debug_request: The request for a missing page, if that must not give a debug page.
     """
 
     stored: ServiceConfig
     pool: PoolOptions
     page_requests: tuple[PageRequest, ...] = ()
     project: str = ""
+    debug_request: PageRequest | None = None
 
     @property
     def spec(self) -> ServiceSpec:

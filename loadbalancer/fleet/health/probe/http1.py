@@ -94,11 +94,15 @@ def _describe_wrong_protocol(data: bytes) -> str:
 class HeartbeatProtocol(asyncio.Protocol):
     """An asyncio protocol that sends one heartbeat request as soon as it is connected, and stores the result
     in `response`.
+
+    Args:
+        reads_body: Whether to wait for the body, of which `received` then has the start.
     """
 
-    def __init__(self, request: bytes) -> None:
+    def __init__(self, request: bytes, *, reads_body: bool = False) -> None:
         self._request = request
-        self._buffer = b""
+        self._reads_body = reads_body
+        self.received = b""
         self._transport: asyncio.Transport | None = None
         self._close_timer: asyncio.TimerHandle | None = None
         self.response: HeartbeatResponse | str | None = None
@@ -115,14 +119,14 @@ class HeartbeatProtocol(asyncio.Protocol):
             self._transport.write(self._request)
 
     def data_received(self, data: bytes) -> None:
-        self._buffer += data
-        self.response = response = parse_response_head(self._buffer)
-        if len(self._buffer) > MAX_RESPONSE_BYTES:
+        self.received += data
+        self.response = response = parse_response_head(self.received)
+        if len(self.received) > MAX_RESPONSE_BYTES:
             self.response = response or "its response head is too large"
             self.close()
         elif isinstance(response, str) or (response is not None and response.is_complete):
             self.close()
-        elif response is not None and self._close_timer is None:
+        elif response is not None and self._close_timer is None and not self._reads_body:
             self._close_timer = self.closed.get_loop().call_later(BODY_TIMEOUT_SECONDS, self.close)
 
     def eof_received(self) -> None:

@@ -85,7 +85,6 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_each_switch(access.check_rollback), {Trigger.ROLLBACK}),
     (_each_switch(writers.check_rollback), {Trigger.ROLLBACK}),
     (_each_switch(versions.check_web_rollback), {Trigger.ROLLBACK}),
-    (_each_switch(versions.check_sleeping_rollback), {Trigger.ROLLBACK}),
     (_each_switch(versions.check_database_downgrade), {Trigger.ROLLBACK}),
 )
 """Each check, with the ways of changing a service for which it runs. Users see the findings in this order."""

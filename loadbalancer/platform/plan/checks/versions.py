@@ -69,16 +69,6 @@ def check_web_rollback(switch: Switch) -> Iterator[Finding]:
         yield Finding(Kind.LOSES_WEB_PROCESS, switch.name, text, cost="web_process")
 
 
-def check_sleeping_rollback(switch: Switch) -> Iterator[Finding]:
-    """Yield a note if a rollback will end without a replica that shows whether its version can serve."""
-    replica_set, target = switch.service.replica_set, switch.target
-    is_asleep = replica_set.options.scaling is not None and not replica_set.size
-
-    if is_asleep and switch.running.spec.has_web and target.spec.has_web and switch.replaces_replicas:
-        text = f"the service is asleep, so the rollback does not test whether version {target.number} starts"
-        yield Finding(Kind.NOTICE, switch.name, text, ["request a page afterwards, which wakes it"])
-
-
 def check_database_downgrade(switch: Switch) -> Iterator[Finding]:
     """Yield the question before a rollback starts another release of a database on its files.
 

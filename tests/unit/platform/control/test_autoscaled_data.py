@@ -285,32 +285,3 @@ async def test_other_edits_keep_the_count(world, before, count, after):
     await world.apply(shop(**after))
     await world.settle()
     assert len(list_hostnames(world)) == count
-
-
-@pytest.mark.parametrize(
-    ("edit", "idle_seconds", "is_noted"),
-    [
-        ({"image": "shop:2"}, 100, True),
-        ({"image": "shop:2"}, 0, False),
-        ({"response_header": ["X-A: 1"]}, 100, False),
-    ],
-)
-@pytest.mark.virtual_time
-async def test_rollback_says_that_a_sleeping_service_tests_nothing(world, edit, idle_seconds, is_noted):
-    await world.start(shop(**SLEEPS))
-    await world.apply(shop(**SLEEPS, **edit))
-    await world.settle()
-    await advance_time(idle_seconds)
-
-    notes = (await world.call("POST", "/shop/rollback", {"check": True}))["notes"]
-    assert any("asleep" in note["message"] for note in notes) is is_noted
-
-
-@pytest.mark.virtual_time
-async def test_rollback_does_not_call_a_stopped_service_asleep(world):
-    await world.start(shop())
-    await world.apply(shop(image="shop:2"))
-    await world.settle()
-    await world.call("POST", "/shop/processes/web/scale", {"replicas": 0})
-
-    assert (await world.call("POST", "/shop/rollback", {"check": True}))["notes"] == []
