@@ -12,6 +12,7 @@ The modules, in reading order:
 - `manifest`: the folder manifest, and validation of its paths and links.
 - `folder_depth`: refuses a folder that is nested too deeply.
 - `file_selection`: selects the files of a folder to upload.
+- `gitignore`: matches paths against the patterns of a `.gitignore`.
 - `missed_exclusions`: finds exclusions that do not exclude what they name.
 - `withheld_files`: finds the configuration and secret files that are never published.
 - `dockerignore`: tells whether a file is part of a build context.

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import random
 from pathlib import Path
 from unittest import mock
 
@@ -51,6 +52,42 @@ def test_gitignore_applies_without_a_repository(tmp_path: Path, encoding: str) -
     (tmp_path / ".gitignore").write_text("*.key\r\n/top\r\n.gitignore", encoding)
     assert uploaded_paths(tmp_path) == {"own", "web/top", "web/public.key"}
     assert select_files(tmp_path).warnings == []
+
+
+@pytest.mark.parametrize("pattern", ["data\\", "[z-a]"])
+def test_rejects_an_invalid_pattern(tmp_path, pattern):
+    with expect_error(BadRequestError, ErrorCode.INVALID_PARAMETER, ".gitignore"):
+        select_files(write_files(tmp_path, {".gitignore": pattern}))
+
+
+@pytest.mark.slow
+def test_patterns_select_what_git_selects(tmp_path):
+    names = ("a.json", "b", "data/a.json", "data/b", "data/data/a.json", "data/sub/b", "sub/data/b")
+    files = dict.fromkeys(names, "")
+    plain, repository = write_files(tmp_path / "plain", files), write_files(tmp_path / "repository", files)
+    git(repository, "init")
+    patterns = "* */ ** **/ /* *.json b data data/ /data data/* data/** data/**/ **/b data/a.json data/**/b"
+
+    rng = random.Random(1)
+    lists = [["data/**", "!data/a.json"], ["*", "!*/", "!*.json"], ["data", "!data/a.json"]]
+    lists += (
+        [sign + rng.choice(patterns.split()) for sign in ("", "!", rng.choice("!#"), "")] for _ in range(25)
+    )
+
+    def select(folder, exclude=()):
+        entries = select_files(folder, exclude=exclude).entries
+        return {entry.path for entry in entries if entry.is_file}
+
+    for lines in lists:
+        lines.append("!.gitignore")
+        for folder in (plain, repository):
+            write_files(folder, {".gitignore": "\n".join(lines)})
+        expected = select(repository)
+        assert select(plain) == expected, lines
+
+        for folder in (plain, repository):
+            write_files(folder, {".gitignore": ""})
+            assert select(folder, lines) == expected, lines
 
 
 UNREADABLE_PATTERNS = {
