@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shlex
 import subprocess
 from collections.abc import Collection, Sequence
@@ -69,12 +70,12 @@ class ComposeProject:
 
     def run_model(self, model: Model, *arguments: str, failure: str, step: StepTitles | None = None) -> None:
         """Run a command of Compose on a changed model. The model has secrets, so it goes through a pipe."""
-        _run_compose([*self._get_model_options(model), *arguments], failure, step, json.dumps(model))
+        _run_compose([*self._get_model_options(model), *arguments], failure, step, _format_model(model))
 
     def dry_run_model(self, model: Model, *arguments: str) -> set[str]:
         """Return the objects that `run_model` would change, such as `Network shop_default`."""
         argv = [*self._get_model_options(model), "--dry-run", "--progress=json", *arguments]
-        result = _call_compose(argv, json.dumps(model), subprocess.PIPE, subprocess.STDOUT)
+        result = _call_compose(argv, _format_model(model), subprocess.PIPE, subprocess.STDOUT)
         affected = set()
         for line in result.stdout.splitlines():
             with suppress(ValueError, KeyError):  # The real run reports warnings and errors.
@@ -85,7 +86,7 @@ class ComposeProject:
         """Return the hash by which Compose tells whether a container is up to date, by service."""
         # On the user's files, some versions of this command leave out the variables of `env_file`.
         argv = [*self._get_model_options(self.model), "config", "--hash=*"]
-        result = _call_compose(argv, json.dumps(self.model), subprocess.PIPE)
+        result = _call_compose(argv, _format_model(self.model), subprocess.PIPE)
         if result.returncode:
             raise CommandError(
                 "`docker compose config` failed; see its message above", code=ErrorCode.DOCKER_ERROR
@@ -250,6 +251,16 @@ def _parse_model(text: str) -> Model:
         f"the Compose files nest keys or lists more than {MAX_NESTING} levels deep; flatten them",
         code=ErrorCode.INVALID_CONFIG_FILE,
     )
+
+
+def _format_model(model: Model) -> str:
+    """Return a model as JSON that is also valid YAML, which is how Compose reads it.
+
+    YAML has no surrogate pairs, with which JSON escapes the characters beyond U+FFFF, so those stay as they
+    are. The others are escaped, because YAML refuses some of them, and takes some for line breaks.
+    """
+    text = json.dumps(model, ensure_ascii=False)
+    return re.sub(r"[\x7f-\uffff]", lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def _run_compose(
