@@ -91,6 +91,7 @@ class AccessLog:
 
     def _format_json(self, record: RequestRecord, microseconds: int) -> str:
         seconds = _format_seconds(record.seconds)
+        trace_id = f'"{record.traceparent[3:35].decode()}"' if record.traceparent else "null"
         timeline = record.timeline if record.replica else record.timeline or RequestTimeline(float)
         return (
             f'{{"timestamp": "{self._timestamp}.{_format_fraction(microseconds)}Z", "event": "request", '
@@ -105,7 +106,7 @@ class AccessLog:
             f'"client": "{record.client}", "user_agent": {self._format_header(record.user_agent)}, '
             f'"referer": {self._format_header(record.referer)}, '
             f'"request_id": {quoted(record.request_id)}, '
-            f'"trace_id": "{record.traceparent[3:35].decode()}"}}\n'
+            f'"trace_id": {trace_id}}}\n'
         )
 
     def _format_combined(self, record: RequestRecord) -> str:

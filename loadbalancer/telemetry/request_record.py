@@ -84,7 +84,7 @@ class RequestRecord:
         referer: The `Referer` header, or empty if it is absent.
         client: The client's address.
         scheme: `http` or `https`.
-        traceparent: The `traceparent` header sent to the replica.
+        traceparent: The `traceparent` header sent to the replica. Without `otlp`, it may be empty.
         client_traceparent: The client's `traceparent` header, or empty if it is absent.
         status: The response status.
         is_complete: Whether the entire response was passed to the client connection.

@@ -34,8 +34,8 @@ def is_forwarded() -> bool:
 def read_idempotency_key(resource: str) -> str:
     """Return the request's idempotency key, which becomes the update id, or "" if it has none.
 
-    The load balancer retries a DELETE with the same request and trace ids when a replica crashes. A DELETE
-    without a key therefore gets one that is derived from those ids.
+    The load balancer retries a DELETE with the same request ids when a replica crashes, and at least one of
+    them is unique. A forwarded DELETE without a key therefore gets one that is derived from those ids.
 
     Args:
         resource: The resource being changed. It is part of a derived key because a client may reuse its ids.
@@ -46,9 +46,9 @@ def read_idempotency_key(resource: str) -> str:
     key = request.headers.get(IDEMPOTENCY_KEY_HEADER)
     if key is not None and not _IDEMPOTENCY_KEY_PATTERN.fullmatch(key):
         raise RequestRejectedError(400, f"{IDEMPOTENCY_KEY_HEADER} has 1 to 255 visible ASCII characters")
-    ids = [request.headers.get(name) for name in ("X-Request-Id", "traceparent")]
-    if key is None and request.method == "DELETE" and all(ids):
-        return " ".join((*sorted(map(str, ids)), resource))  # Client keys never contain spaces.
+    ids = [*request.headers.getlist("X-Request-Id"), *request.headers.getlist("X-LB-Request-Id")]
+    if key is None and request.method == "DELETE" and ids and is_forwarded():
+        return " ".join((*ids, resource))  # Client keys never contain spaces.
     return key or ""
 
 

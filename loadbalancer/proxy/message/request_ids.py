@@ -1,9 +1,9 @@
 """Generates and propagates request IDs (`X-Request-Id`) and trace context (`traceparent`).
 
 `traceparent` has the form `VERSION-TRACE-PARENT-FLAGS` (W3C Trace Context, sections 3.2 and 4). PARENT is the
-span that sends the request, and the lowest bit of FLAGS indicates whether the trace is sampled. Every
-upstream request has a `traceparent`. It continues the client's trace if that is valid, and otherwise starts a
-new one.
+span that sends the request, and the lowest bit of FLAGS indicates whether the trace is sampled. A valid
+`traceparent` of the client is continued. A new trace is started only if the load balancer exports spans,
+because an application follows the flag instead of its own sampling, and its spans would lack their parent.
 """
 
 import random
@@ -22,9 +22,6 @@ TRACEPARENT: Final = re.compile(
 )
 """A valid `traceparent`. Later versions may have more fields."""
 
-_TRACEPARENT_BYTES: Final = 55
-"""The length of a `traceparent` without such fields."""
-
 _REPLACED_ID_LINES: Final = HeaderFilter((b"x-request-id", b"traceparent"))
 _ALL_ID_LINES: Final = HeaderFilter(ID_HEADERS)
 """Matches the `X-Request-Id`, `traceparent` and `tracestate` lines. All three are removed from a request that
@@ -42,23 +39,22 @@ The others are reserved and are cleared.
 ID_BATCH_SIZE: Final = 256
 """Number of IDs whose random digits are drawn at once."""
 
-_HEAD_SUFFIX: Final = b"x-request-id: %b\r\ntraceparent: %b\r\n\r\n"
-"""Template for the last lines of every upstream head."""
-
 
 class RequestIdGenerator:
-    """Assigns each request its `X-Request-Id` and `traceparent`. If the client sent neither, the request ID
-    equals the new trace ID.
+    """Assigns each request its `X-Request-Id` and `traceparent`. If both are new, the IDs are equal.
+
+    A client may reuse its own `X-Request-Id`, so such a request also gets a new ID in `X-LB-Request-Id`, by
+    which a replica can tell a retry from the client's next request.
 
     Args:
         rng: The random source for IDs.
         sample: The fraction of new traces to sample, from 0 to 1.
         spans: Whether each request in a sampled trace gets its own span. Otherwise the client's `traceparent`
-            is forwarded unchanged.
+            is forwarded unchanged, and none is added.
     """
 
     def __init__(self, rng: random.Random, sample: float = 1.0, *, spans: bool = False) -> None:
-        self.generated: Iterator[tuple[str, bytes]] = _generate_ids(rng, sample)
+        self.generated: Iterator[tuple[str, bytes]] = _generate_ids(rng, sample, spans)
         """Yields a new request ID together with the header lines that end the upstream head. It is used for
         requests that arrive without ID headers.
         """
@@ -69,7 +65,7 @@ class RequestIdGenerator:
         lines that end the upstream head.
         """
         generated_id, suffix = next(self.generated)
-        request_id = next(filter(None, get_header_values(head, b"x-request-id")), generated_id.encode())
+        client_id = next(filter(None, get_header_values(head, b"x-request-id")), b"")
         trace = get_incoming_traceparent(head)
         head = (_REPLACED_ID_LINES if trace else _ALL_ID_LINES).remove_from(head)
         if trace and self._creates_spans and trace[54] in SAMPLED_FLAG_DIGITS:
@@ -78,11 +74,14 @@ class RequestIdGenerator:
                 get_outgoing_traceparent(suffix)[36:52],
                 int(trace[53:55], 16) & KNOWN_FLAGS,
             )
-        return (
-            head,
-            request_id.decode("latin-1"),
-            _HEAD_SUFFIX % (request_id, trace or get_outgoing_traceparent(suffix)),
-        )
+
+        trace = trace or get_outgoing_traceparent(suffix)
+        end = b"traceparent: %b\r\n\r\n" % trace if trace else b"\r\n"
+        if not client_id:
+            return head, generated_id, b"x-request-id: %b\r\n%b" % (generated_id.encode(), end)
+
+        lines = b"x-request-id: %b\r\nx-lb-request-id: %b\r\n%b" % (client_id, generated_id.encode(), end)
+        return head, client_id.decode("latin-1"), lines
 
 
 def get_incoming_traceparent(head: bytes) -> bytes:
@@ -92,14 +91,12 @@ def get_incoming_traceparent(head: bytes) -> bytes:
 
 
 def get_outgoing_traceparent(head: bytes) -> bytes:
-    """Return the `traceparent` from the last line of an upstream head."""
-    start = len(head) - _TRACEPARENT_BYTES - 4
-    if start < 1 or head[start - 1] != ord(" "):
-        start = head.rfind(b" ") + 1
-    return head[start:-4]
+    """Return the `traceparent` from the last line of an upstream head, or empty bytes if it has none."""
+    start = head.rfind(b"\n", 0, -4) + 1
+    return head[start + 13 : -4] if head[start : start + 13] == b"traceparent: " else b""
 
 
-def _generate_ids(rng: random.Random, sample: float) -> Iterator[tuple[str, bytes]]:
+def _generate_ids(rng: random.Random, sample: float, starts_traces: bool) -> Iterator[tuple[str, bytes]]:
     """Yield the items of `RequestIdGenerator.generated`.
 
     The trace ID determines the sampling decision, as in OpenTelemetry's `TraceIdRatioBased`.
@@ -110,6 +107,10 @@ def _generate_ids(rng: random.Random, sample: float) -> Iterator[tuple[str, byte
         spans = hexlify(rng.randbytes(8 * ID_BATCH_SIZE))
         for index in range(ID_BATCH_SIZE):
             trace = traces[32 * index : 32 * index + 32]
+            if not starts_traces:
+                yield trace.decode(), b"x-request-id: %b\r\n\r\n" % trace
+                continue
+
             span = spans[16 * index : 16 * index + 16]
             flags = b"01" if sample >= 1 or trace[16:] < limit else b"00"
             lines = b"x-request-id: %b\r\ntraceparent: 00-%b-%b-%b\r\n\r\n" % (trace, trace, span, flags)

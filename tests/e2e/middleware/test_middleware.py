@@ -179,7 +179,7 @@ def test_forwards_user_name_without_password(lb: MultiServiceLoadBalancer, name:
         reply = lb.get("staging", "/", make_basic_auth_header(name, password))
         assert get_received_header(reply, "Remote-User") == [name.encode().decode("latin-1")]
         assert not get_received_header(reply, "Authorization")
-        assert get_received_header(reply, "traceparent")
+        assert get_received_header(reply, "X-Request-Id")
 
 
 @pytest.mark.parametrize(("site", "name"), [("staging", "ann"), ("wiki", "bob")])

@@ -76,7 +76,6 @@ def test_replaces_untrusted_forwarding_headers(each: LoadBalancer, connection: s
         each, UNTRUSTED, {**FORWARDING_HEADERS, **UNDERSCORE_HEADERS, "X-Kept": "1", "Connection": connection}
     )
     assert forwarded.pop("x-request-id") != ["66"]
-    assert forwarded.pop("traceparent")
     assert forwarded == {
         "host": ["lb.example"],
         "x-kept": ["1"],

@@ -67,10 +67,10 @@ def test_keeps_host_and_adds_forwarding_headers(lb: LoadBalancer) -> None:
     assert headers["x-forwarded-for"] == "127.0.0.1"
     assert headers["x-forwarded-proto"] == "http"
     assert re.fullmatch(r"[0-9a-f]{32}", headers["x-request-id"])
-    assert re.fullmatch(r"00-[0-9a-f]{32}-[0-9a-f]{16}-01", headers["traceparent"])
+    assert "traceparent" not in headers
 
 
-def test_a_trace_continues_and_a_malformed_one_is_replaced(lb: LoadBalancer) -> None:
+def test_a_trace_continues_and_a_malformed_one_is_dropped(lb: LoadBalancer) -> None:
     request_headers = {
         "traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00",
         "tracestate": "a=1",
@@ -82,7 +82,7 @@ def test_a_trace_continues_and_a_malformed_one_is_replaced(lb: LoadBalancer) -> 
             lb.call("GET", "/", headers={**request_headers, "traceparent": "00-0af7-b7ad-00"})
         )
     )
-    assert re.fullmatch(r"00-[0-9a-f]{32}-[0-9a-f]{16}-01", headers["traceparent"])
+    assert "traceparent" not in headers
     assert "tracestate" not in headers
 
 
@@ -112,7 +112,6 @@ def test_adds_only_forwarding_headers(lb: LoadBalancer) -> None:
         "x-forwarded-proto",
         "x-forwarded-host",
         "x-request-id",
-        "traceparent",
     }
 
 

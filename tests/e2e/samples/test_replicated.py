@@ -61,13 +61,11 @@ def test_likes_over_http(unused_pair: list[ReplicaProcess]) -> None:
     assert a.send("GET", "/likes").json["message"]["topics"] in ([], [{"topic": "cats", "likes": 1}])
     for topic in ("birds", "dogs", "dogs"):
         assert a.send("POST", f"/likes/{topic}").status == 201
-    sent_again = {
-        "X_Request_Id": "one",
-        "traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
-    }
+    sent_again = {"X_Request_Id": "one", "X_Forwarded_For": "192.0.2.1"}
     for topic, likes in (("birds", 0), ("dogs", 1), ("birds", 0), ("dogs", 1)):
         unliked = a.send("DELETE", f"/likes/{topic}", **sent_again)
         assert (unliked.status, unliked.json["message"]["likes"]) == (200, likes)
+    assert a.send("DELETE", "/likes/dogs", X_LB_Request_Id="two", **sent_again).json["message"]["likes"] == 0
     for path, headers, status in (
         ("/likes/" + "x" * 201, {}, 400),
         ("/likes/%ff", {}, 400),

@@ -109,6 +109,10 @@ def test_logs_correctly_after_cache_overflow(combined: bool) -> None:
     assert f'"{MAX_CACHED_HEADERS + 9}"' in format_last_line(*agents, combined=combined)
 
 
+def test_request_without_a_trace_has_no_trace_id():
+    assert json.loads(format_last_line(replace(RECORD, traceparent=b"")))["trace_id"] is None
+
+
 def test_includes_service_name() -> None:
     assert json.loads(format_last_line(replace(RECORD, service="api")))["service"] == "api"
     assert "service" not in json.loads(format_last_line(RECORD))

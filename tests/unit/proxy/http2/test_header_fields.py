@@ -124,7 +124,9 @@ def assert_no_injection(fields: list[Header]) -> None:
         assert request.start_line[:2] == (dict(fields)[b":method"], path)
         trimmed = [(name, value.strip(b" \t")) for name, value in fields]
         for name, value in request.headers:
-            ours = name.startswith((b"x-forwarded-", b"x-real-ip", b"x-request-id", b"traceparent", b"via"))
+            ours = name.startswith(
+                (b"x-forwarded-", b"x-real-ip", b"x-request-id", b"x-lb-", b"traceparent", b"via")
+            )
             assert (name, value) in trimmed or ours or name in (b"host", b"cookie", b"connection")
         assert [name for name, _ in request.headers].count(b"host") == 1
         assert seen.heads == seen_again.heads

@@ -30,7 +30,7 @@ def identify(ids: RequestIdGenerator, request_id: str, trace: bytes) -> tuple[st
 
 
 def test_ids_are_random_and_valid() -> None:
-    ids = RequestIdGenerator(random.Random(1))
+    ids = RequestIdGenerator(random.Random(1), spans=True)
     made = {next(ids.generated)[0] for _ in range(1000)}
     assert len(made) == 1000
     assert all(re.fullmatch("[0-9a-f]{32}", one) for one in made)
@@ -43,9 +43,26 @@ def test_ids_are_random_and_valid() -> None:
 
 
 def test_generated_request_id_equals_trace_id() -> None:
-    ids = RequestIdGenerator(random.Random(1))
+    ids = RequestIdGenerator(random.Random(1), spans=True)
     made, trace = identify(ids, "", b"")
     assert trace[3:35].decode() == made
+
+
+@pytest.mark.parametrize(
+    "sent", [[], [(b"X-Request-Id", VALID)], [(b"traceparent", b"rubbish")], [(b"tracestate", b"a=1")]]
+)
+def test_no_trace_is_started_without_an_exporter(sent):
+    request = RequestReader(make_peer(), LIMITS, RequestIdGenerator(random.Random(1))).read(
+        head(sent) + b"\r\n"
+    )
+    assert b"trace" not in request.outgoing
+    assert request.traceparent == b""
+
+
+def test_requests_that_share_a_client_id_can_be_told_apart():
+    reader = RequestReader(make_peer(), LIMITS, RequestIdGenerator(random.Random(1)))
+    heads = [reader.read(head([(b"X-Request-Id", b"mine")]) + b"\r\n").outgoing for _ in range(2)]
+    assert len({value for one in heads for value in get_header_values(one, b"x-lb-request-id")}) == 2
 
 
 def test_a_valid_traceparent_passes_unchanged() -> None:
@@ -91,7 +108,7 @@ def test_ignores_duplicate_traceparent() -> None:
 @pytest.mark.slow
 def test_respects_sample_rate() -> None:
     for sample in (0.0, 0.1, 1.0):
-        ids = RequestIdGenerator(random.Random(1), sample)
+        ids = RequestIdGenerator(random.Random(1), sample, spans=True)
         recorded = sum(identify(ids, "", b"")[1].endswith(b"-01") for _ in range(10_000))
         assert abs(recorded - 10_000 * sample) < 200
 
