@@ -65,6 +65,7 @@ class LogCode(StrEnum):
     CONTAINER_HEALTH_CHECK_MISCONFIGURED = "container_health_check_misconfigured"
     CONTAINER_INSPECT_FAILED = "container_inspect_failed"
     CONTAINER_NAME_IN_USE = "container_name_in_use"
+    CONTAINER_REUSED = "container_reused"
     CONTROL_PLANE_LOST = "control_plane_lost"
     CONTROL_PLANE_NOT_REPLACED = "control_plane_not_replaced"
     CRASHING_REQUEST_SUSPECTED = "crashing_request_suspected"

@@ -24,6 +24,7 @@ class MemberPlanner(Generic[DesiredT]):
     Args:
         get_web_version: Returns the version for new members.
         add_members: Returns a copy of a state, with new members of these hostnames.
+        list_reusable_names: Returns up to so many free hostnames whose kept containers may have data.
     """
 
     def __init__(
@@ -32,7 +33,9 @@ class MemberPlanner(Generic[DesiredT]):
         hostname_generator: HostnameGenerator,
         get_web_version: Callable[[], ServiceVersion],
         add_members: Callable[[DesiredT, Sequence[str]], DesiredT],
+        list_reusable_names: Callable[[int], list[str]],
     ) -> None:
+        self._list_reusable_names = list_reusable_names
         self._replica_set = replica_set
         self._prefix = replica_set.hostname_prefix
         self._hostname_generator = hostname_generator
@@ -41,15 +44,18 @@ class MemberPlanner(Generic[DesiredT]):
 
     def set_member_count(self, desired: DesiredT, n: int) -> DesiredT:
         """Return a copy of `desired` with members added or removed so that there are `n`. New members get the
-        first free names among `Server-1`, `Server-2` and so on, or `NAME-1` in a named service.
+        names of kept containers with data, and then the first free ones among `Server-1`, `Server-2` and so
+        on, or `NAME-1` in a named service.
         """
         if not (delta := n - self._replica_set.size):
             return desired
 
         if delta > 0:
+            reused = self._list_reusable_names(delta)
             taken = {replica.hostname.lower() for replica in self._replica_set.all_replicas}
+            taken.update(map(str.lower, reused))
             names = (name for number in count(1) if (name := f"{self._prefix}-{number}").lower() not in taken)
-            return self._add_members(desired, list(islice(names, delta)))
+            return self._add_members(desired, [*reused, *islice(names, delta - len(reused))])
 
         members = sort_for_keeping(self._replica_set.members())
         return desired.remove_members({replica.hostname for replica in members[n:]})

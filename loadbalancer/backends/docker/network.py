@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 
 import structlog
 from aiodocker import Docker
+from aiodocker.networks import DockerNetwork
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
@@ -249,6 +250,11 @@ async def connect_container(docker: Docker, name: str, container_id: str, endpoi
     if found.has_dns:
         config["EndpointConfig"] = endpoint
     await (await docker.networks.get(found.id)).connect(config)
+
+
+async def disconnect_container(docker: Docker, name: str, container_id: str) -> None:
+    """Make a stopped container forget a network. Only its name works once that network has been replaced."""
+    await DockerNetwork(docker, name).disconnect({"Container": container_id, "Force": True})  # type: ignore[no-untyped-call]
 
 
 def _get_container_network(details: ContainerDetails) -> ReplicaNetwork | None:

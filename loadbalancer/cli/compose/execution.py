@@ -377,7 +377,7 @@ class Execution:
             replaced=[container["Id"] for container in replaced],
             running=[container["Id"] for container in filter(is_running, replaced)],
             is_takeover=own is None,
-            replicas=[replica["Id"] for replica in self._observed.list_replicas(web.fleet)],
+            replicas=[replica["Id"] for replica in self._observed.replicas],
             workers=[
                 worker.service
                 for worker in web.workers

@@ -1,7 +1,5 @@
-"""What only a replica of a Compose service needs: external stops, reused containers and a `healthcheck`."""
+"""What only a replica of a Compose service needs: external stops and a `healthcheck`."""
 
-from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_health import get_display_reason
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
@@ -17,31 +15,6 @@ def is_stopped_externally(replica: Replica) -> bool:
 def is_waiting_for_user(replica: Replica) -> bool:
     """Like `is_stopped_externally`, once it is clear that the stop was not part of a restart."""
     return is_stopped_externally(replica) and any(instance.problem for instance in replica.live_instances)
-
-
-def will_resume(replica: Replica, stopping: Instance) -> bool:
-    """Return whether the next instance will reuse the container of a `stopping` one."""
-    is_waiting = not any(
-        instance.version.shares_replicas_with(stopping.version) for instance in replica.live_instances
-    )
-    return is_waiting and stopping.phase is InstancePhase.STOPPING and may_resume(replica, stopping, None)
-
-
-def may_resume(replica: Replica, stopped: Instance, rollback_version: ServiceVersion | None) -> bool:
-    """Return whether the container of a stopped instance, with the files in it, may be needed again.
-
-    Args:
-        rollback_version: See `ReplicaSet.rollback_version`.
-    """
-    if not (stopped.is_resumable and replica.should_run):
-        return False
-
-    # The replica has another container of that version, or runs this one again.
-    shares_replicas = stopped.version.shares_replicas_with
-    if any(instance.id and shares_replicas(instance.version) for instance in replica.live_instances):
-        return False
-
-    return any(map(shares_replicas, filter(None, (replica.target, replica.version, rollback_version))))
 
 
 def awaits_healthcheck(replica: Replica) -> bool:

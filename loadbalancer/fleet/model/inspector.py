@@ -67,6 +67,8 @@ class InstanceInspector:
         created_at: The Unix time of the instance's creation, or 0 if it is unknown.
         seeded_volumes: The mount points of the writable volumes that a later version has added, and that the
             container has inherited.
+        is_resumable: See `Instance.is_resumable`.
+        has_data: Returns whether a second container would lack data that this one has, or may have.
     """
 
     output: OutputSource
@@ -90,3 +92,5 @@ class InstanceInspector:
     has_local_data: bool = False
     created_at: float = 0.0
     seeded_volumes: Sequence[str] = ()
+    is_resumable: Callable[[], bool] | None = None
+    has_data: Callable[[], Awaitable[bool]] | None = None

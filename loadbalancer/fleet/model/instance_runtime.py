@@ -53,6 +53,7 @@ class InstanceRuntime:
             backend stores it with the instance.
         must_pass_healthcheck: Whether the instance has yet to pass a `healthcheck` that its deployment
             requires. See `fleet.health.container_healthcheck`.
+        is_fresh: Whether the instance starts without the files of the replica's earlier containers.
     """
 
     identity: ReplicaIdentity
@@ -65,6 +66,7 @@ class InstanceRuntime:
     inherits_volumes: bool = field(default=False, kw_only=True)
     job_label: str = field(default="", kw_only=True)
     must_pass_healthcheck: bool = field(default=False, kw_only=True)
+    is_fresh: bool = field(default=False, kw_only=True)
 
     # State set by the backend.
     id: str = ""
@@ -96,6 +98,9 @@ class InstanceRuntime:
     """
     is_adopted: bool = field(default=False, kw_only=True)
     """Whether an earlier load balancer process has started the instance."""
+    is_reused: bool = field(default=False, kw_only=True)
+    """Whether the instance has got back a container with data that had left its replica."""
+    _is_free_of_data: bool = field(default=False, init=False)
     is_paused: bool = False
     """Whether the instance's container is paused, as by `docker pause`."""
     interruption: WakeupEvent = field(default_factory=WakeupEvent, repr=False)
@@ -126,9 +131,24 @@ class InstanceRuntime:
         return self.version.spec.get_process(self.identity.process)
 
     @property
-    def is_resumable(self) -> bool:
-        """Whether the replica's next instance of this version reuses the container, as Compose would."""
+    def is_compose(self) -> bool:
+        """Whether this is a replica of a Compose project."""
         return self.version.spec.container_template is not None and not self.identity.is_job
+
+    @property
+    def is_resumable(self) -> bool:
+        """Whether the replica's next instance of this version starts in the same container."""
+        return self.handle.is_resumable() if self.handle and self.handle.is_resumable else self.is_compose
+
+    @property
+    def has_data(self) -> bool:
+        """Whether no second container may take this one's place. That holds until `check_data` refutes it."""
+        return bool(self.handle and self.handle.has_data) and self.is_resumable and not self._is_free_of_data
+
+    @property
+    def restarts_in_place(self) -> bool:
+        """Whether a planned restart stops the container and starts it again, as Compose always does."""
+        return self.is_compose or self.has_data
 
     def get_stop_timeout(self, default: float) -> float:
         """Return the seconds between SIGTERM and SIGKILL: those of the process type, or else `default`."""
@@ -187,6 +207,13 @@ class InstanceRuntime:
         """The mount points of the container's anonymous volumes, which its image may declare."""
         return self.handle.anonymous_volumes if self.handle else ()
 
+    async def check_data(self) -> bool:
+        """Look into the container, and return the new value of `has_data`."""
+        self._is_free_of_data = False
+        if self.handle and self.handle.has_data and self.is_resumable:
+            self._is_free_of_data = not await self.handle.has_data()
+        return self.has_data
+
     async def is_stopped(self) -> bool:
         """Return whether a signal has suspended the program, or False if that is unknown."""
         return await self.handle.is_stopped() if self.handle and self.handle.is_stopped else False
@@ -237,6 +264,9 @@ class InstanceRuntime:
     def set_has_hostname(self, has_hostname: bool) -> None:
         """Record whether the instance holds its replica's hostname."""
         self.has_hostname = has_hostname
+
+    def mark_reused(self) -> None:
+        self.is_reused = True
 
     def mark_adopted(self) -> None:
         self.is_adopted = True

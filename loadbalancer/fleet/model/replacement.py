@@ -1,5 +1,6 @@
-"""Temporary replacements, which instances may overlap, and what is left of the replaced ones."""
+"""Temporary replacements, which instances may overlap or start again, and what is left of replaced ones."""
 
+from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.update_order import UpdateOrders, list_writable_volumes
@@ -37,6 +38,35 @@ def may_overlap(replica: Replica, lost: Instance, orders: UpdateOrders, *, inher
     # A container that starts beside another gets new anonymous volumes, unless it inherits them. It would
     # then serve without the data of the lost instance, and the replica would forget that data.
     return inherits_volumes or not lost.anonymous_volumes
+
+
+def will_resume(replica: Replica, stopping: Instance) -> bool:
+    """Return whether the next instance waits for the container of a `stopping` one."""
+    if stopping.is_hung and not stopping.restarts_in_place:
+        return False  # It may use up its stop timeout, and has nothing that is worth the wait.
+
+    is_waiting = not any(
+        instance.version.shares_replicas_with(stopping.version) for instance in replica.live_instances
+    )
+    return is_waiting and stopping.phase is InstancePhase.STOPPING and may_resume(replica, stopping, None)
+
+
+def may_resume(replica: Replica, stopped: Instance, rollback_version: ServiceVersion | None) -> bool:
+    """Return whether the container of a stopped instance, with the files in it, may be needed again.
+
+    Args:
+        rollback_version: See `ReplicaSet.rollback_version`.
+    """
+    if not (stopped.is_resumable and replica.should_run):
+        return False
+
+    # The replica runs this container again, or another one of that version has taken its place.
+    shares_replicas = stopped.version.shares_replicas_with
+    for instance in replica.live_instances:
+        if shares_replicas(instance.version) and (instance.id == stopped.id or instance.has_served):
+            return False
+
+    return any(map(shares_replicas, filter(None, (replica.target, replica.version, rollback_version))))
 
 
 def has_volume(instance: Instance) -> bool:

@@ -1,4 +1,4 @@
-"""Drains and stops an instance, and removes its container once nothing will resume it."""
+"""Drains and stops an instance, and lets its container go once nothing will resume it."""
 
 import asyncio
 
@@ -7,8 +7,8 @@ import structlog
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backend import Backend
-from loadbalancer.fleet.model.compose import may_resume
 from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.replacement import may_resume
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import PoolPhase, ReplicaSet
 from loadbalancer.fleet.model.unattended_restart import UnattendedRestart
@@ -146,7 +146,8 @@ class InstanceStopper:
                 instance.log_stop_timeout(grace)
 
             grace = 0.0
-            if instance.exited.done() and replica.should_run:
+            is_reused = instance.is_resumable and not replica.is_compose_worker
+            if instance.exited.done() and replica.should_run and not is_reused:
                 await wait_for_first(
                     instance.phase_changed, self._forced_shutdown, timeout=DOCKER_RESTART_SECONDS
                 )
@@ -246,12 +247,12 @@ class InstanceStopper:
     # Containers that were stopped and kept
 
     def discard(self, replica: Replica) -> None:
-        """Remove the suspended container of a replica that has left the pool. A shutdown keeps it."""
-        if replica.target.spec.container_template is not None and not self._is_closing:
+        """Let go of the suspended container of a replica that has left the pool. A shutdown keeps it."""
+        if not self._is_closing:
             self._discards.start(self._backend.discard(replica.identity), f"discard {replica.hostname}")
 
     def discard_unneeded(self) -> None:
-        """Remove the suspended containers that nothing will resume, as after the end of a deployment."""
+        """Let go of the suspended containers that nothing will resume, as after the end of a deployment."""
         if self._is_closing:
             return
 

@@ -311,6 +311,7 @@ class MemoryRestarter:
             self._retry_later(record, warning)
             return
 
+        await instance.check_data()
         if loss := await find_data_loss(self._service, instance):
             warning = _Warning(
                 LogCode.MEMORY_RESTART_REFUSED,

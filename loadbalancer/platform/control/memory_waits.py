@@ -35,7 +35,7 @@ def _must_stop_first(service: Service, replica: Replica, instance: Instance) -> 
     """Return whether a memory restart stops the instance before its successor starts."""
     replica_set = service.pool.replica_set
     orders = UpdateOrders(replica_set.all_replicas, replica_set.options.start_first)
-    if instance.is_resumable or orders.stops_first(replica):
+    if instance.restarts_in_place or orders.stops_first(replica):
         return True
 
     # A deployment overlaps the two writers, with a warning. Here, nobody would read one.

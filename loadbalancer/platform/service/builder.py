@@ -147,6 +147,7 @@ def build_service(
     replica_set.gate = switch
     replica_set.observers += [recorder, rollouts]
     backend.follow_persist(lambda: switch.effective.data.persist)
+    backend.follow_disposable(lambda: switch.effective.data.disposable)
     backend.follow_deployments(LateCopies(store))
 
     make_preparation = partial(

@@ -18,6 +18,7 @@ The modules, in reading order:
 - `log_limits`: default log rotation options.
 - `ulimits`: the resource limits of a container.
 - `engine_defaults`: detects the engine's log configuration and its limit of open files.
-- `suspended_containers`: keeps the stopped containers of a Compose project for their next start.
+- `suspended_containers`: starts a replica's stopped container again.
+- `kept_containers`: keeps the containers that have left their replicas.
 - `failed_start_cleanup`: removes the leftovers of failed starts.
 """

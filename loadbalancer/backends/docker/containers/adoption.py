@@ -20,7 +20,8 @@ from loadbalancer.backends.docker.containers.config import (
 )
 from loadbalancer.backends.docker.containers.freezer import thaw_leftovers
 from loadbalancer.backends.docker.containers.healthcheck import HEALTHY, UNHEALTHY, parse_health
-from loadbalancer.backends.docker.containers.names import rank_container
+from loadbalancer.backends.docker.containers.kept_containers import KeptContainers
+from loadbalancer.backends.docker.containers.names import is_kept, rank_container
 from loadbalancer.backends.docker.containers.tracker import InstanceTracker
 from loadbalancer.backends.docker.containers.watcher import is_running
 from loadbalancer.backends.docker.engine_types import ContainerDetails
@@ -57,6 +58,7 @@ class ContainerAdopter:
     tracker: InstanceTracker
     volumes: ComposeVolumeResolver
     anonymous_volumes: AnonymousVolumes
+    kept: KeptContainers
     stop: Callable[[Instance, float], Awaitable[None]]
 
     found_jobs: list[FoundJob] = field(default_factory=list, init=False)
@@ -71,6 +73,10 @@ class ContainerAdopter:
             token.adopt_newest(
                 (container["Created"], get_container_env(container)) for container in containers
             )
+
+        for details in filter(is_kept, containers):
+            self.kept.adopt(details)
+        containers = [details for details in containers if not is_kept(details)]
 
         versions = read_versions(containers)
         healthy_images = {
@@ -189,7 +195,7 @@ def _find_adoption_problem(
     """
     if not is_running(details):
         return exit_reasons.UNOBSERVED_EXIT_REASON
-    if instance.is_resumable:
+    if instance.is_compose:
         return ""  # As under Compose, a failing check is no reason to stop it.
     if parse_health(details).status == UNHEALTHY and details["Image"] in healthy_images:
         return exit_reasons.UNHEALTHY_REASON  # A check that passes nowhere proves nothing.

@@ -159,6 +159,22 @@ class ContainerFactory:
             instance.attachment.streams = streams
             await streams.open()
 
+    async def rejoin_networks(self, instance: Instance, details: ContainerDetails) -> None:
+        """Connect a stopped container to those of its networks that it has lost. A shutdown removes the
+        fleet's own network, and the next one only has the same name.
+        """
+        spec = instance.version.spec
+        further = [await network.find_network(self.docker, name) for name in spec.networks[1:]]
+        for current in (await self.networks.get(spec), *further):
+            joined = details["NetworkSettings"]["Networks"].get(current.name)
+            if joined is not None:
+                if joined["NetworkID"] in ("", current.id):
+                    continue
+                await network.disconnect_container(self.docker, current.name, details["Id"])
+
+            endpoint = build_endpoint(instance.identity, spec, self.service, current.name)
+            await network.connect_container(self.docker, current.name, details["Id"], endpoint)
+
     async def assign_hostname(self, instance: Instance) -> None:
         """Rename an instance's container to the replica's hostname. If the container being replaced still has
         that name, rename that one first.
@@ -214,7 +230,7 @@ class ContainerFactory:
         )
 
         config["Labels"][LABEL_START_ID] = start_id
-        if instance.is_resumable and self.own_details is not None:
+        if instance.is_compose and self.own_details is not None:
             own_labels = get_labels(self.own_details)
             config["Labels"] |= build_compose_labels(
                 own_labels, identity.number, version.spec.compose_service

@@ -1,10 +1,15 @@
-"""Naming of replica containers. No I/O.
+"""Naming of replica containers.
 
 A container is named after its replica's hostname, so that `docker kill Server-1` works as expected. Names are
 unique on an engine, which may run several fleets. If an unrelated container has the plain name, the fleet
 name is prepended (`shop-Server-1`). A suffix marks any container of a replica other than the serving one.
 """
 
+from aiodocker import Docker
+
+from loadbalancer.backends.docker.client import ignore_not_found
+from loadbalancer.backends.docker.containers.config import LABEL_HOSTNAME, get_labels
+from loadbalancer.backends.docker.engine_types import ContainerDetails
 from loadbalancer.migrations.containers import is_discarded
 
 NEXT_MARKER = "-next-"
@@ -14,6 +19,25 @@ hostname.
 
 FORMER_MARKER = "-former-"
 """The name suffix of an old container that is draining after its replacement took over the hostname."""
+
+STOPPED_MARKER = "-stopped-"
+"""The name suffix of a container that starts again with the next load balancer."""
+
+KEPT_MARKER = "-kept-"
+"""The name suffix of a stopped container that has left its replica. See `kept_containers`."""
+
+
+def is_kept(details: ContainerDetails) -> bool:
+    return details["Name"].endswith(KEPT_MARKER + details["Id"][:12])
+
+
+async def mark_container(docker: Docker, details: ContainerDetails, marker: str) -> ContainerDetails:
+    """Give a container a name with a marker, and return its inspect data. Call this in an `engine_call`."""
+    name = f"{get_labels(details)[LABEL_HOSTNAME]}{marker}{details['Id'][:12]}"
+    if details["Name"] != f"/{name}":
+        with ignore_not_found():
+            await docker.containers.container(details["Id"]).rename(name)
+    return {**details, "Name": f"/{name}"}
 
 
 def candidate_names(hostname: str, fleet: str) -> tuple[str, str]:
@@ -35,7 +59,7 @@ def parse_role(name: str, hostname: str, fleet: str) -> str | None:
         rest = name.removeprefix(base)
         if rest == "":
             return ""
-        for marker in (NEXT_MARKER, FORMER_MARKER):
+        for marker in (STOPPED_MARKER, NEXT_MARKER, FORMER_MARKER):
             if name != rest and rest.startswith(marker):
                 return marker
     return None
@@ -48,7 +72,7 @@ def rank_container(name: str, hostname: str, fleet: str) -> int:
     If no container is named after the replica's hostname, a rename was interrupted, and the replacement
     container is the one in rotation. A manually renamed container sorts before a draining one.
     """
-    roles = ("", NEXT_MARKER, None, FORMER_MARKER)
+    roles = ("", STOPPED_MARKER, NEXT_MARKER, None, FORMER_MARKER)
     if is_discarded(name, candidate_names(hostname, fleet)):
         return len(roles)
     return roles.index(parse_role(name, hostname, fleet))

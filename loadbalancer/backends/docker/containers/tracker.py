@@ -1,7 +1,7 @@
 """Connects an instance to its container, so that the fleet learns of its address, output, health and exit."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from weakref import WeakKeyDictionary
 
@@ -18,7 +18,7 @@ from loadbalancer.backends.docker.containers.template_readiness import (
     get_start_period,
     run_healthcheck,
 )
-from loadbalancer.backends.docker.containers.watcher import ContainerWatcher, is_running
+from loadbalancer.backends.docker.containers.watcher import ContainerWatcher, has_run_before, is_running
 from loadbalancer.backends.docker.engine_types import ContainerDetails
 from loadbalancer.backends.docker.streams.log_feed import EngineLogFeed
 from loadbalancer.backends.docker.streams.logs import make_container_output
@@ -42,11 +42,22 @@ class InstanceTracker:
     Args:
         closed: Resolved when the backend closes, which ends the feeds of output.
         in_container: Whether the load balancer itself runs in a container on this engine.
+        is_resumable: See `Instance.is_resumable`.
+        has_data: Looks into the container of an instance.
     """
 
     def __init__(
-        self, docker: Docker, watcher: ContainerWatcher, closed: "asyncio.Future[None]", *, in_container: bool
+        self,
+        docker: Docker,
+        watcher: ContainerWatcher,
+        closed: "asyncio.Future[None]",
+        *,
+        in_container: bool,
+        is_resumable: Callable[[Instance], bool],
+        has_data: Callable[[Instance], Awaitable[bool]],
     ) -> None:
+        self._is_resumable = is_resumable
+        self._has_data = has_data
         self._docker = docker
         self._watcher = watcher
         self._closed = closed
@@ -58,8 +69,9 @@ class InstanceTracker:
         """Record that an instance runs in the container with this inspect data, and watch the container."""
         started_at = self._start_times[instance] = details["State"].get("StartedAt", "")
 
-        # A Compose worker keeps its container, and the desired state may name an earlier run as stopping.
-        incarnation = f"{details['Id']}-{started_at}" if instance.identity.is_worker else ""
+        # The peers and the desired state may still know an earlier run of the container.
+        is_one_of_several = instance.identity.is_worker or has_run_before(details)
+        incarnation = f"{details['Id']}-{started_at}" if is_one_of_several else ""
         instance.mark_started(details["Id"], address, instance.version.spec.port, incarnation)
 
         container = self._docker.containers.container(instance.id)
@@ -84,6 +96,8 @@ class InstanceTracker:
                 healthcheck_start_period=get_start_period(config),
                 has_remote_address=not self._in_container and network.is_remote_address(details, address),
                 exposed_ports=_list_exposed_ports(config.get("ExposedPorts") or ()),
+                is_resumable=partial(self._is_resumable, instance),
+                has_data=partial(self._has_data, instance),
             )
         )
 
@@ -94,7 +108,10 @@ class InstanceTracker:
         """Record that an instance's container cannot serve. Its output can still be read."""
         instance.mark_started(details["Id"], "", 0)
         self._start_times[instance] = details["State"].get("StartedAt", "")
-        instance.attach(InstanceInspector(instance.output, feed=self._make_feed(instance)))
+        is_resumable = partial(self._is_resumable, instance)
+        instance.attach(
+            InstanceInspector(instance.output, feed=self._make_feed(instance), is_resumable=is_resumable)
+        )
         instance.mark_exited(reason)
 
     def is_same_run(self, instance: Instance, details: ContainerDetails) -> bool:

@@ -19,6 +19,7 @@ from loadbalancer.backends.docker.containers.config import (
     get_container_env,
     get_labels,
 )
+from loadbalancer.backends.docker.containers.names import is_kept
 from loadbalancer.backends.docker.state import store as state_store
 from loadbalancer.backends.docker.state.copy import STATE_COPY_FOLDER
 from loadbalancer.cli.client.containers import PENDING_SUFFIX, SERVICE_LABEL, read_state_file, run_docker
@@ -78,11 +79,12 @@ class ObservedProject:
         return None
 
     def list_replicas(self, fleet: str, process: str | None = None) -> list[Container]:
-        """Return a load balancer's containers of one process type, or all of them."""
+        """Return a load balancer's containers of one process type, or all of them, except the kept ones."""
         return [
             replica
             for replica in self.replicas
             if _strip_service(get_labels(replica)[LABEL_FLEET]) == fleet
+            and not is_kept(replica)
             and process in (None, get_labels(replica).get(LABEL_PROCESS, WEB))
         ]
 
@@ -143,7 +145,7 @@ def observe_replicas(load_balancer: str, timeout: float) -> list[Container]:
     # Jobs have the number 0.
     ids = [id for id, owner, number in rows if _strip_service(owner) == fleet and number != "0"]
     replicas = json.loads(run_docker("container", "inspect", *ids, timeout=timeout)) if ids else []
-    return sorted(replicas, key=get_name)
+    return sorted((replica for replica in replicas if not is_kept(replica)), key=get_name)
 
 
 class _Row(NamedTuple):
