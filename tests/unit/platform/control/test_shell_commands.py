@@ -9,6 +9,7 @@ from loadbalancer.config import unsafe_settings
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.loader import sources
 from loadbalancer.config.values.shell import add_shell
+from loadbalancer.platform.deploy.preparation import VersionPreparation
 from tests.support.control.rig import ServiceBackend, service_table
 
 pytestmark = pytest.mark.virtual_time
@@ -34,7 +35,7 @@ async def send(world, how, command):
     text = service_table("shop", command=command)
     status, body = 200, ""
     if how == "deploy":
-        status, body = await world.admin_request("POST", "/shop/deploy", {"command": command})
+        status, body = await world.admin_request("POST", "/lb/services/shop/deploy", {"command": command})
     elif how == "apply":
         status, body = await world.admin_request("PUT", "/lb/services", tomllib.loads(text))
     elif how == "reload":
@@ -46,7 +47,7 @@ async def send(world, how, command):
     return str(body) if status >= 400 else await world.get_config_errors()
 
 
-@pytest.mark.parametrize("how", ["apply", "reload", "stop"])
+@pytest.mark.parametrize("how", ["deploy", "apply", "reload", "stop"])
 async def test_one_rule_for_each_way_to_send_a_command(world, how):
     await world.start(service_table("shop"))
 
@@ -56,6 +57,20 @@ async def test_one_rule_for_each_way_to_send_a_command(world, how):
 
     assert not await send(world, how, "migrate # it's first\nserve $NAME")
     assert get_version(world).spec.command == add_shell("migrate # it's first\nserve $NAME")
+
+
+async def test_deploy_gives_its_before_command_a_shell(world, monkeypatch):
+    commands = []
+
+    async def record(preparation, request, *_):
+        commands.append(request.command)
+
+    monkeypatch.setattr(VersionPreparation, "_run_command", record)
+    await world.start(service_table("shop"))
+
+    await world.call("POST", "/shop/deploy", {"before": "migrate\nseed"})
+    await world.settle()
+    assert commands == [add_shell("migrate\nseed")]
 
 
 @pytest.mark.parametrize("how", ["stop", "takeover", "reload"])
