@@ -23,6 +23,11 @@ def format_item(service: str | None, cost: Cost) -> str:
     return f"{service}:{cost}" if service else cost
 
 
+def accepts(consent: str, service: str | None, cost: Cost) -> bool:
+    """Return whether the parameter `consent` lists a cost for a service."""
+    return not {cost, format_item(service, cost)}.isdisjoint(consent.split(","))
+
+
 def allows_exposure(consent: str) -> bool:
     """Return whether the parameter `consent` lets a protected process listen beyond loopback.
 

@@ -19,6 +19,7 @@ import structlog
 from loadbalancer.api.backup import CopiedData, DataReport, MoveResult
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.api.plan import format_note
 from loadbalancer.artifacts.backup.data_stream import Frame
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import PoolPhase
@@ -94,8 +95,9 @@ class DataExporter:
             excluded: The locations that the user leaves out. A move still stops their projects.
             move_id: The ID with which the client can cancel the move, or an empty string for a new one.
         """
+        skipped, others = await check_unsaved_data(self._controllers)
         if is_move:
-            reject_data_loss(await check_unsaved_data(self._controllers), "the move would lose data")
+            reject_data_loss([*skipped, *others], "the move would lose data")
 
         inventory = await self._list_data(excluded)
         if is_move and inventory.problems:
@@ -126,6 +128,8 @@ class DataExporter:
             raise
 
         report = _build_report(copy, inventory.problems, move.lease.id if move else "")
+        report["problems"] += (format_note(finding.to_note()) for finding in skipped)
+        report["warnings"] += (format_note(finding.to_note()) for finding in others)
         yield Frame.from_message(dict(report)).encode()
 
     async def _list_data(self, excluded: Collection[str]) -> _Inventory:

@@ -14,7 +14,6 @@ from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
 from loadbalancer import __version__
 from loadbalancer.api.defaults import COMPOSE_PROJECT_PREFIX
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.plan import format_note
 from loadbalancer.artifacts.backup.folder_archive import pack_folder
 from loadbalancer.artifacts.backup.format import ExternalData, ServerBackup, ServiceBackup
 from loadbalancer.artifacts.backup.shared_layers import drop_layers
@@ -27,11 +26,7 @@ from loadbalancer.migrations.backups import BACKUP_FORMAT
 from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, look_up
 from loadbalancer.platform.backup.removed_services import RemovedServices
-from loadbalancer.platform.backup.unsaved_data import (
-    check_unsaved_data,
-    find_unsaved_paths,
-    list_earlier_data,
-)
+from loadbalancer.platform.backup.unsaved_data import find_unsaved_paths, list_earlier_data
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.plan.checks.advice import list_paths
@@ -86,10 +81,6 @@ class BackupExporter:
             else:
                 problems.append(f"{entry.name}: its versions are missing, because it has not started")
             services.append(service)
-
-        # They are notes, so that `restore` prints them too.
-        unsaved = await check_unsaved_data(self._manager.controllers)
-        notes += (f"the backup has no reliable copy of some files of {format_note(note)}" for note in unsaved)
 
         removed_data: dict[str, tuple[ExternalData, ...]] = {}
         for name, data in await self._removed.list_data():

@@ -12,9 +12,11 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import format_note
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.freeze import wait_until_stopped
-from loadbalancer.platform.backup.unsaved_data import check_writable_layers, reject_data_loss
+from loadbalancer.platform.backup.unsaved_data import reject_data_loss
+from loadbalancer.platform.control.container_facts import inspect_replicas
 from loadbalancer.platform.control.dependencies import order_for_stop
 from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.plan.checks.containers import check_containers
 from loadbalancer.platform.service.core import Service
 from loadbalancer.util.clock_and_random import new_token
 
@@ -33,12 +35,17 @@ def select_writers(controllers: Controllers, projects: Collection[str]) -> dict[
 
 
 async def check_stoppable(controllers: Controllers) -> list[str]:
-    """Raise `ConflictError` if a container has data, because a replica that stops loses its container.
-    Otherwise return the warnings about its other files.
+    """Raise `ConflictError` if a container has data and cannot start again, as in a Swarm. Otherwise return
+    the warnings about those that cannot be read.
     """
-    notes = await check_writable_layers(controller.service for controller in controllers.values())
-    reject_data_loss(notes, "that would delete the data in a container")
-    return [format_note(note) for note in notes]
+    inspections = [
+        inspect_replicas(controller.service, controller.pool.replica_set.all_replicas, is_restart=True)
+        for controller in controllers.values()
+    ]
+    findings = [one for found in await asyncio.gather(*inspections) for one in check_containers(*found)]
+
+    reject_data_loss(findings, "that would delete the data in a container")
+    return [format_note(finding.to_note()) for finding in findings]
 
 
 @asynccontextmanager
@@ -47,7 +54,7 @@ async def quiesce(controllers: Controllers) -> AsyncIterator[None]:
     the end of the block. Requests wait meanwhile, as they do for a `stop-first` deployment.
 
     Raises:
-        LoadBalancerError: A deployment is running, a container has data, or a replica cannot be stopped.
+        LoadBalancerError: A deployment is running, data would be deleted, or a replica cannot be stopped.
     """
     holder = new_token(4)
     for name, controller in controllers.items():

@@ -1,6 +1,6 @@
 """Looks into the containers that a command would remove. `plan.checks.containers` says what it finds.
 
-A plan gets its facts from `list_inspections`. A backup calls `check_replicas`. A restart that nobody has
+A plan gets its facts from `list_inspections`. A backup calls `inspect_replicas`. A restart that nobody has
 ordered asks `find_data_loss`, and the autoscaler asks `find_scale_down_loss`.
 """
 
@@ -11,7 +11,6 @@ from pathlib import PurePath
 
 from loadbalancer.api.findings import Finding
 from loadbalancer.api.problems import Problem
-from loadbalancer.artifacts.folders.file_kinds import FileKind
 from loadbalancer.config.service_spec import ServiceSpec, get_spec
 from loadbalancer.config.values.mounts import (
     list_added_mounts,
@@ -24,6 +23,7 @@ from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules, NewVolume
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_health import sort_for_keeping
 from loadbalancer.fleet.model.update_order import UpdateOrders, demands_stop_first
 from loadbalancer.platform.plan.change import ChangePlan, Edit, Trigger
 from loadbalancer.platform.plan.checks.containers import (
@@ -57,7 +57,7 @@ def list_inspections(
     removed = {removal.entry.name for removal in plan.removals if removal.was_wanted}
     for name in sorted({*removed, *plan.request.removed}):
         if (service := services.get(name)) is not None:
-            yield _inspect_replicas(service, service.pool.replica_set.all_replicas)
+            yield inspect_replicas(service, service.pool.replica_set.all_replicas)
 
     for name, (_, version) in plan.request.targets.items():
         if (service := services.get(name)) is not None:
@@ -67,7 +67,7 @@ def list_inspections(
                 if version is None
                 or not all(instance.version.shares_replicas_with(version) for instance in replica.instances)
             ]
-            yield _inspect_replicas(service, replaced, version.spec if version else None)
+            yield inspect_replicas(service, replaced, version.spec if version else None)
 
     for name, change in plan.request.replicas.items():
         if (service := services.get(name)) is not None:
@@ -75,8 +75,10 @@ def list_inspections(
             leaving = [
                 replica for replica in pool.replica_set.all_replicas if replica.hostname in change.hostnames
             ]
-            is_replaced = plan.request.trigger is Trigger.RESTART
-            yield _inspect_replicas(service, leaving, pool.running_spec if is_replaced else None)
+            is_restart = plan.request.trigger is Trigger.RESTART
+            yield inspect_replicas(
+                service, leaving, pool.running_spec if is_restart else None, is_restart=is_restart
+            )
 
 
 async def _inspect_edit(
@@ -100,7 +102,9 @@ async def _inspect_edit(
 
     replica_set = service.pool.replica_set
     replicas = replica_set.all_replicas if new else replica_set.replicas
-    return await _inspect_replicas(
+    if not (new or limit) and count is not None:
+        replicas = sort_for_keeping(replica_set.members())[count:]
+    return await inspect_replicas(
         service, replicas, new, edit.entry.options.disposable, may_seed=True, autoscaled_to=limit
     )
 
@@ -112,24 +116,27 @@ async def _inspect_survivors(
     new: ServiceSpec | None = None,
     autoscaled_to: int | None = None,
 ) -> InspectedContainers:
-    """Like `_inspect_replicas`, for the containers of a service that has not been opened."""
+    """Like `inspect_replicas`, for the containers of a service that has not been opened."""
     running, disposable = get_spec(desired.expected_version), entry.options.disposable
     volumes = (new or running).volumes
 
     # What lies below a new mount point is copied into that volume, or into a separate one.
     copied = [f"{mount.target}/" for mount in list_added_mounts(running.volumes, volumes)]
     containers = await backend.inspect_survivors(ContainerRules([*disposable, *copied]))
-    settings = DataSettings(volumes, disposable, to_seed=(), autoscaled_to=autoscaled_to)
+    settings = DataSettings(
+        volumes, disposable, to_seed=(), autoscaled_to=autoscaled_to, is_project=bool(entry.project)
+    )
     return InspectedContainers(entry.name, containers, settings)
 
 
-async def _inspect_replicas(
+async def inspect_replicas(
     service: Service,
     replicas: Sequence[Replica],
     new: ServiceSpec | None = None,
     disposable: Collection[str] | None = None,
     *,
     may_seed: bool = False,
+    is_restart: bool = False,
     autoscaled_to: int | None = None,
 ) -> InspectedContainers:
     """Return what the replicas' containers have written, or why that is unknown.
@@ -139,6 +146,7 @@ async def _inspect_replicas(
             wait for the replicas to return.
         disposable: The entries of `disposable`, if they are not those in effect.
         may_seed: Whether `new` is deployed as a new version, whose new volumes start with the files.
+        is_restart: Whether the same version starts again. A container then keeps its data, if it can.
         autoscaled_to: See `DataSettings`.
     """
     replicas = sorted(replicas, key=_rank_replica)
@@ -163,7 +171,8 @@ async def _inspect_replicas(
     inspections = []
     for replica in replicas:
         for instance in replica.instances:
-            if instance.id and instance.phase is not InstancePhase.STOPPING:
+            stays = is_restart and instance.is_resumable
+            if instance.id and instance.phase is not InstancePhase.STOPPING and not stays:
                 anonymous = _list_abandoned_volumes(replica, instance, new, orders) if new else []
                 rules = ContainerRules(disposable, anonymous, mounts, seeded)
                 inspections.append(service.backend.inspect_files(instance, rules))
@@ -177,6 +186,7 @@ async def _inspect_replicas(
         is_compose=spec.container_template is not None,
         previous=service.pool.running_spec.volumes,
         autoscaled_to=autoscaled_to,
+        is_project=bool(service.effective_config.project),
     )
     return InspectedContainers(service.name, containers, settings)
 
@@ -187,23 +197,16 @@ async def check_replicas(
     new: ServiceSpec | None = None,
     *,
     ignore_unreadable: bool = False,
-    ignore_unknown: bool = False,
 ) -> list[Finding]:
     """Return the findings for the removal of the replicas' containers.
 
     Args:
-        new: See `_inspect_replicas`.
+        new: See `inspect_replicas`.
         ignore_unreadable: Whether to leave out the warning about a container that cannot be inspected.
-        ignore_unknown: Whether to leave out the warning about files that may or may not be data.
     """
-    name, containers, settings = await _inspect_replicas(service, replicas, new)
+    name, containers, settings = await inspect_replicas(service, replicas, new)
     if ignore_unreadable:
         containers = [replace(container, problem="") for container in containers]
-    if ignore_unknown:
-        containers = [
-            replace(container, files=[file for file in container.files if file.kind is not FileKind.UNKNOWN])
-            for container in containers
-        ]
     return list(check_containers(name, containers, settings))
 
 
@@ -212,8 +215,7 @@ async def find_data_loss(
 ) -> Problem | None:
     """Return which data the restart of an instance would discard and how to keep it, or None.
 
-    Nobody watches such a restart, so files of unknown kind count too. So does a container that cannot be
-    inspected, unless `ignore_unreadable` is set.
+    A container that cannot be inspected counts as having data, unless `ignore_unreadable` is set.
     """
     replica_set = service.pool.replica_set
     if replica_set.options.copies_state and not instance.identity.is_worker and replica_set.size < 2:
@@ -236,7 +238,7 @@ async def find_scale_down_loss(service: Service, replica: Replica) -> Problem | 
     is_on_node = any(instance.node for instance in replica.instances)
     is_excused = is_on_node and replica.hostname not in service.pool.autoscaler.scale_down_check.list_kept()
 
-    findings = await check_replicas(service, [replica], ignore_unreadable=is_excused, ignore_unknown=True)
+    findings = await check_replicas(service, [replica], ignore_unreadable=is_excused)
     return _describe_worst(findings)
 
 

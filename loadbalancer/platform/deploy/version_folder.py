@@ -89,13 +89,12 @@ async def renew_folder(
 
     # The plan of `up` has asked about the files that the new folder lacks. No other command asks, so its
     # version stays with the data.
-    if not (config.project and new.cause == "config"):
-        data = await find_written_files(backend, config, base.spec)
-        if left := [*data.undeclared, *data.unknown]:
-            return new, (
-                "build-command has not run with the changed variables, because a new folder would lack "
-                f"{format_files(left)}; add that to persist or disposable, and deploy the code again"
-            )
+    has_asked = config.project and new.cause == "config"
+    if not has_asked and (left := (await find_written_files(backend, config, base.spec)).undeclared):
+        return new, (
+            "build-command has not run with the changed variables, because a new folder would lack "
+            f"{format_files(left)}; add that to persist or disposable, and deploy the code again"
+        )
 
     spec = new.spec.model_copy(update={"files": await backend.folders().renew(base.spec.files)})
     commit = new if new.commit else base

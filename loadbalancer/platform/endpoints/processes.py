@@ -71,17 +71,21 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
         """Respond with the plan of a command, or `run` it with its findings if the request consents."""
         query = read_query(PlanQuery)
 
-        async def plan() -> Sequence[Finding]:
-            change = ChangeRequest(trigger, replicas={current_controller().published.name: describe()})
-            return (await control.planner.plan(change)).findings
+        async def plan(change: ReplicaChange) -> Sequence[Finding]:
+            request = ChangeRequest(trigger, replicas={current_controller().published.name: change})
+            return (await control.planner.plan(request)).findings
 
         async def run_with_consent() -> Response:
-            findings = await plan()
+            # Health decides which replicas a lower count removes, and may change during an inspection.
+            planned = None
+            while planned != (change := describe()):
+                planned, findings = change, await plan(change)
+
             require_consent(findings, query.consent)
             return await run(findings)
 
         if query.check:
-            return respond_with_plan(await plan())
+            return respond_with_plan(await plan(describe()))
         return await current_pool().run_command(command, run_with_consent)
 
     @app.get("/lb/processes")
@@ -107,9 +111,11 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
             ) from None
 
         def describe() -> ReplicaChange:
-            # Which replicas a lower count removes depends on their health at that moment, so all are checked.
             hostnames = _list_hostnames(name)
-            return ReplicaChange(hostnames if count < len(hostnames) else (), {name: count})
+            leaving = (
+                current_pool().list_leaving(len(hostnames) - count) if name == WEB else hostnames[count:]
+            )
+            return ReplicaChange(leaving, {name: count})
 
         async def scale(findings: Sequence[Finding]) -> Response:
             result: ProcessList = {"processes": await current_pool().scale(name, count)}
@@ -150,12 +156,11 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
     @document_response(MembersResponse)
     @document_errors(403, 409)
     async def remove_with_consent() -> Response:
-        """Remove replicas. Unlike `/rm`, it needs consent if that would delete data."""
+        """Remove replicas. Unlike `/rm`, it needs consent if data would leave the site."""
         change = parse_membership_request(await request.body, "", too_many_names=TOO_MANY_TO_REMOVE_MESSAGE)
 
         def describe() -> ReplicaChange:
-            names_all = len(change.hostnames) == change.n
-            return ReplicaChange(change.hostnames if names_all else _list_hostnames(WEB))
+            return ReplicaChange(current_pool().list_leaving(change.n, change.hostnames))
 
         async def remove(_findings: Sequence[Finding]) -> Response:
             members = await current_pool().remove(change.n, change.hostnames)

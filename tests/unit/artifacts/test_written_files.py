@@ -43,7 +43,7 @@ async def test_generated_files_and_logs_are_not_named(tmp_path: Path) -> None:
     """
     folders = VersionFolders(tmp_path)
     data = await folders.compare(await folders.serve(dict.fromkeys(files.split(), "written"), CODE), [])
-    assert (data.written, data.unknown) == ((), ())
+    assert data.written == ()
 
 
 async def test_file_from_the_start_is_data_only_once_its_contents_change(tmp_path: Path) -> None:
@@ -57,7 +57,7 @@ async def test_file_from_the_start_is_data_only_once_its_contents_change(tmp_pat
         write_files(folders.root / running, files)
         await folders.stop(running)
         data = await folders.compare(running, [])
-        return sorted((*data.written, *data.unknown))
+        return sorted(data.written)
 
     assert await become_ready({"about.html": ""}) == ["about.html", "rows.db"]
     os.utime(folders.root / running / "about.html", (2, 2))
@@ -65,14 +65,14 @@ async def test_file_from_the_start_is_data_only_once_its_contents_change(tmp_pat
     assert again == ["about.html", "orders.json", "rows.db"]
 
 
-async def test_other_files_are_unknown_unless_they_hold_a_database(tmp_path: Path) -> None:
+async def test_files_of_any_other_kind_are_data(tmp_path: Path) -> None:
     folders = VersionFolders(tmp_path)
     running = await folders.serve({"notes.txt": "", "COUNT": "", "store": "SQLite format 3\0"})
     data = await folders.compare(running, [])
-    assert (data.written, data.unknown) == (("file:store",), ("file:COUNT", "notes.txt"))
+    assert data.written == ("file:COUNT", "notes.txt", "file:store")
 
 
-async def test_settings_templates_and_collected_assets_are_no_data(tmp_path: Path) -> None:
+async def test_settings_templates_and_assets_from_the_start_are_no_data(tmp_path: Path) -> None:
     files = """
         env.json data/report.csv storage/framework/views/0a1b.php static/admin/css/base.css
         static/shop/logo.png static/uploads/7.png
@@ -80,6 +80,11 @@ async def test_settings_templates_and_collected_assets_are_no_data(tmp_path: Pat
     """
     folders = VersionFolders(tmp_path)
     running = await folders.serve(dict.fromkeys(files.split(), "written"), CODE)
+    for file in files.split():
+        os.utime(folders.root / running / file, (2, 2))
+    folders.manager.record_ready(running)
+    await folders.stop(running)
+
     assert (await folders.compare(running, [])).written == ("static/uploads/",)
 
 
@@ -93,7 +98,7 @@ async def test_static_directory_holds_generated_files_but_may_hold_uploads(tmp_p
     folders = VersionFolders(tmp_path)
     running = await folders.serve({"public/admin/icon.png": "", "public/uploads/7.png": ""})
     data = await folders.manager.compare_data(running, "", DataRules(static=["public"]))
-    assert (data.written, data.unknown) == (("public/uploads/",), ("public/admin/",))
+    assert data.written == ("public/admin/", "public/uploads/")
 
 
 async def test_write_to_a_journal_counts_for_its_database(tmp_path: Path) -> None:
@@ -114,4 +119,4 @@ async def test_disposable_paths_are_not_named(tmp_path: Path, patterns: list[str
     folders = VersionFolders(tmp_path)
     running = await folders.serve({"media/a/b": "", "notes.txt": "", "a/[1].db": ""})
     data = await folders.manager.compare_data(running, "", DataRules(disposable=patterns))
-    assert (data.written, data.unknown) == ((), ())
+    assert data.written == ()

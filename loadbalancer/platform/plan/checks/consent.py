@@ -6,7 +6,7 @@ from typing import Annotated
 from pydantic import Field
 
 from loadbalancer.api.commands import Command
-from loadbalancer.api.consent import COSTS, describe_costs, format_item
+from loadbalancer.api.consent import COSTS, accepts, describe_costs, format_item
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import Finding
 from loadbalancer.api.plan import format_note
@@ -28,11 +28,10 @@ ConsentParameter = Annotated[
 
 def require_consent(findings: Iterable[Finding], consent: str) -> None:
     """Raise `ConflictError` if a finding has a cost that the parameter `consent` does not list."""
-    given = set(consent.split(","))
     missing = [
         (finding, finding.cost)
         for finding in findings
-        if finding.cost and given.isdisjoint((finding.cost, format_item(finding.service, finding.cost)))
+        if finding.cost and not accepts(consent, finding.service, finding.cost)
     ]
     if not missing:
         return

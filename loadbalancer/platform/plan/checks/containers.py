@@ -1,4 +1,4 @@
-"""Says which written files a step would delete with its containers, and how to keep them. No I/O."""
+"""Says which data would leave a site with its containers, and how to keep it. No I/O."""
 
 import json
 import re
@@ -10,6 +10,7 @@ from pathlib import PurePath
 from typing import NamedTuple
 
 from loadbalancer.api.commands import Command
+from loadbalancer.api.consent import Cost
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Remedy
@@ -24,6 +25,7 @@ from loadbalancer.platform.plan.checks.advice import (
     list_paths,
 )
 from loadbalancer.platform.plan.checks.move_script import format_move
+from loadbalancer.platform.state.config_file import UNKNOWN_FILE
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +41,8 @@ class DataSettings:
         previous: The value of `volume` before the step.
         autoscaled_to: The value of `max-replicas` if the step leaves the containers to autoscaling, instead
             of removing them.
+        is_project: Whether `up` deploys the service, and not `apply`.
+        existing_volumes: The names that a new volume must not get, because it would then start with no copy.
     """
 
     volumes: Sequence[str] = ()
@@ -47,6 +51,11 @@ class DataSettings:
     is_compose: bool = False
     previous: Sequence[str] = ()
     autoscaled_to: int | None = None
+    is_project: bool = True
+    existing_volumes: Collection[str] = ()
+
+    def make_deploy_command(self, *options: str) -> Command:
+        return Command("up", options) if self.is_project else Command("apply", [*options, UNKNOWN_FILE])
 
 
 class InspectedContainers(NamedTuple):
@@ -66,53 +75,38 @@ def find_autoscaling_limit(old: ServiceConfig | None, new: ServiceConfig) -> int
 
 
 def check_containers(
-    service: str, containers: Sequence[ContainerData], settings: DataSettings | None = None
+    service: str,
+    containers: Sequence[ContainerData],
+    settings: DataSettings | None = None,
+    loss: str = "that the site would lose",
 ) -> Iterator[Finding]:
-    """Yield the notes about containers that are about to be removed.
+    """Yield the notes about containers that are about to leave.
 
     Args:
         containers: In the order of the replicas, starting with the web process.
+        loss: The words that follow "data".
     """
     settings = settings or DataSettings()
 
-    for problem in dict.fromkeys(container.problem for container in containers if container.problem):
-        message = f"cannot check all files that would be deleted: {problem}"
-        yield Finding(Kind.LEAVES_FILES, service, message)
+    # Autoscaling keeps a container with data, so visitors miss it only if they can reach another replica.
+    cost: Cost | None = "data" if settings.autoscaled_to != 1 else None
+
+    for problem, is_remote in {one.problem: one.is_remote for one in containers if one.problem}.items():
+        message = f"cannot check for data {loss}: {problem}"
+        yield Finding(Kind.LEAVES_FILES, service, message, cost=None if is_remote else cost)
 
     for volume in settings.to_seed or ():
         yield from _describe_seeding(service, volume, containers)
         yield from _check_copy(service, volume, settings)
 
-    data: dict[str, list[WrittenFile]] = {}
-    unknown: dict[str, list[WrittenFile]] = {}
-    for container in containers:
-        for file in container.files:
-            group = unknown if file.kind is FileKind.UNKNOWN else data
-            group.setdefault(container.name, []).append(file)
-
-    if data:
-        files = [file for found in data.values() for file in found]
-        summary = _describe_loss("data", data)
+    if with_data := [container for container in containers if container.files]:
+        summary = _describe_loss(with_data, loss)
         if settings.autoscaled_to is not None:
-            summary = _describe_autoscaled_data(data, settings.autoscaled_to)
+            summary = _describe_autoscaled_data(with_data, settings.autoscaled_to)
 
+        files = [file for container in with_data for file in container.files]
         remedies = [_advise_on_keeping(service, files, settings), _advise_on_discarding(files, settings)]
-
-        # Autoscaling keeps the container, so visitors miss its data only if they can reach another replica.
-        yield Finding(
-            Kind.DELETES_FILES,
-            service,
-            summary,
-            remedies,
-            cost="data" if settings.autoscaled_to != 1 else None,
-        )
-
-    if unknown:
-        message = (
-            f"{_describe_loss('files', unknown)}; put them into a volume if they are data, or else add them "
-            "to disposable"
-        )
-        yield Finding(Kind.LEAVES_FILES, service, message)
+        yield Finding(Kind.DELETES_FILES, service, summary, remedies, cost=cost)
 
 
 def _describe_seeding(
@@ -176,30 +170,29 @@ def _check_copy(service: str, volume: NewVolume, settings: DataSettings) -> Iter
                 Remedy(
                     "to keep visitors from writing meanwhile, run",
                     Command("pause", ["--maintenance"], service),
-                    Command("up", ["--yes"]),
+                    settings.make_deploy_command("--yes"),
                     Command("resume", service=service),
                 ),
             )
 
 
-def _describe_autoscaled_data(files: dict[str, list[WrittenFile]], max_replicas: int) -> str:
+def _describe_autoscaled_data(containers: Sequence[ContainerData], max_replicas: int) -> str:
     effect = "will never stop a replica with such data"
     if max_replicas > 1:
         effect += ", and the replicas that it adds will lack these files"
-    return f"{_describe_loss('data', files, 'that is in no volume')}; autoscaling {effect}"
+    return f"{_describe_loss(containers, 'that is in no volume')}; autoscaling {effect}"
 
 
-def _describe_loss(
-    what: str, files: dict[str, list[WrittenFile]], detail: str = "that would be deleted"
-) -> str:
-    paths = {_format_path(file): file.directory for found in files.values() for file in found}
+def _describe_loss(containers: Sequence[ContainerData], loss: str) -> str:
+    paths = {_format_path(file): file.directory for container in containers for file in container.files}
 
     # The first ten of hundreds of collected assets would say less than their directory does.
     if len(paths) > MAX_LISTED_PATHS:
         paths = {f"{directory}/" if directory else path: directory for path, directory in paths.items()}
 
-    subject = list_paths(list(files)) + (" has" if len(files) == 1 else " have")
-    return f"{subject} written {what} {detail}: {list_paths(list(paths))}"
+    names = list(dict.fromkeys(container.name for container in containers))
+    subject = list_paths(names) + (" has" if len(names) == 1 else " have")
+    return f"{subject} written data {loss}: {list_paths(list(paths))}"
 
 
 def _format_path(file: WrittenFile) -> str:
@@ -230,14 +223,14 @@ def _choose_disposable_entry(file: WrittenFile) -> str:
 def _advise_on_keeping(service: str, files: Sequence[WrittenFile], settings: DataSettings) -> str:
     for file in files:
         if file.kind is FileKind.DECLARED:
-            return _advise_on_hidden_files(file.directory, settings)
+            return _advise_on_hidden_files(file.directory)
 
     among_code = [file for file in files if file.directory is None]
     directories = {file.directory or file.path.parent / "data" for file in files}
     outermost = sorted(path for path in directories if not is_covered(path, directories - {path}))
     value = [volume for volume in settings.volumes if PurePath(parse_mount(volume).target) not in outermost]
     for path in outermost:
-        taken = {parse_mount(volume).source for volume in value}
+        taken = {*settings.existing_volumes, *(parse_mount(volume).source for volume in value)}
         value.append(f"{_choose_volume_name(service, path, taken)}:{path}")
     key = f"volume = {json.dumps(value, ensure_ascii=False)}"
 
@@ -250,12 +243,13 @@ def _advise_on_keeping(service: str, files: Sequence[WrittenFile], settings: Dat
         return f"to keep it, copy it out with `docker cp`, {steps}, and copy it back after the deployment"
 
     if among_code:
-        return _advise_on_move(service, among_code, key)
+        return _advise_on_move(service, among_code, key, settings.make_deploy_command())
 
-    advice = "to keep it, deploy with this volume, which starts with these files"
-    if any(file.kind is FileKind.DATABASE for file in files):
-        advice += ' (if only one process may use it, also set replicas = 1 and update-order = "stop-first")'
-    return Remedy(advice, key, Command("up"))
+    return Remedy(
+        "to keep it, deploy with this volume, which starts with these files",
+        key,
+        settings.make_deploy_command(),
+    )
 
 
 def _describe_compose_volumes(mounts: Sequence[str]) -> str:
@@ -267,20 +261,14 @@ def _describe_compose_volumes(mounts: Sequence[str]) -> str:
     )
 
 
-def _advise_on_hidden_files(directory: PurePath | None, settings: DataSettings) -> str:
-    """Return how to keep the files below a mount that gets no copy of them."""
-    if settings.to_seed is None:
-        return (
-            f"the new mount at {directory} gets no copy of it; to keep it, copy it out with `docker cp`, "
-            "and copy it back after the deployment"
-        )
+def _advise_on_hidden_files(directory: PurePath | None) -> str:
     return (
-        f"the mount at {directory} would hide it, because only a new named volume starts with a replica's "
-        "files; if you continue, it is saved in a separate volume, and the command says how to add it"
+        f"the mount at {directory} would hide it, because it gets no copy; to keep it, copy it out with "
+        "`docker cp`, and copy it back after the deployment"
     )
 
 
-def _advise_on_move(service: str, files: Sequence[WrittenFile], key: str) -> Remedy:
+def _advise_on_move(service: str, files: Sequence[WrittenFile], key: str, deploy: Command) -> Remedy:
     """Return the steps that move files out of the code."""
     names: dict[PurePath, dict[str, None]] = {}
     for file in files:
@@ -299,13 +287,13 @@ def _advise_on_move(service: str, files: Sequence[WrittenFile], key: str) -> Rem
         f"`{key}` (a rollback returns to the old place), and run",
         Command("pause", ["--maintenance"], service),
         Command("exec", ["--", "sh", "-c", script], service),
-        Command("up"),
+        deploy,
         Command("resume", service=service),
     )
 
 
 def _choose_volume_name(service: str, directory: PurePath, taken: Collection[str]) -> str:
-    """Name a volume after its directory, or after the whole path if the service already has that name."""
+    """Name a volume after its directory, or after the whole path if that name is taken."""
     words = (re.sub(r"[^a-zA-Z0-9]+", "-", text).strip("-") for text in (directory.name, str(directory)))
     short, full = (f"{service or DEFAULT_SERVICE}-{word or 'data'}" for word in words)
     names = chain((short, full), (f"{full}-{number}" for number in count(2)))

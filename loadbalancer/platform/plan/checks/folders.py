@@ -105,13 +105,6 @@ def check_new_folder(
         remedies = advise_on_written_data(left, persist, disposable)
         yield Finding(Kind.LEAVES_FILES, name, summary, remedies, cost="data")
 
-    if data.unknown:
-        message = (
-            "the running version has written files that the next version lacks: "
-            f"{list_paths(data.unknown)}; add them to persist if they are data, or else to disposable"
-        )
-        yield Finding(Kind.LEAVES_FILES, name, message)
-
     for text in data.diverged:
         yield _describe_divergence(name, text, data)
 

@@ -217,9 +217,8 @@ async def test_ordinary_edits_need_no_consent(world, way):
 
 
 @pytest.mark.parametrize("way", COMMANDS)
-async def test_a_command_without_a_cost_needs_only_a_valid_query(world, files, way):
+async def test_a_command_without_a_cost_needs_only_a_valid_query(world, way):
     await start(world, way, TWO + WORKER, earlier=TWO + WORKER + VARIABLE)
-    files["shop-1"] = [UNKNOWN]
     before = observe(world)
 
     for query in ("consent=everything", "check=perhaps", "dry-run=true"):
@@ -233,6 +232,8 @@ async def test_a_command_without_a_cost_needs_only_a_valid_query(world, files, w
     "command",
     [
         ("POST", "processes/web/scale", {"replicas": 3}),
+        ("POST", "processes/web/scale", {"replicas": 1}),
+        ("POST", "replicas/remove", {"n": 1}),
         ("POST", "processes/mail/scale", {"replicas": 0}),
         ("POST", "replicas/shop-2/restart", None),
         ("POST", "replicas/remove", {"hostnames": ["shop-2"]}),
@@ -292,9 +293,78 @@ async def test_a_plan_names_the_files_of_every_kind(world, files):
     await world.start(TWO)
     files.update({"shop-1": [UPLOAD], "shop-2": [UNKNOWN]})
 
-    uploads, others = (await fetch_plan(world, "deploy"))["notes"]
-    assert "deleted: /data/" in uploads["message"]
-    assert "deleted: /app/todos.json" in others["message"]
+    (note,) = (await fetch_plan(world, "deploy"))["notes"]
+    assert "would lose: /data/, /app/todos.json" in note["message"]
+    assert note["cost"] == "data"
+
+
+@pytest.mark.parametrize(("is_remote", "costs"), [(False, ["shop:data"]), (True, [])])
+async def test_a_container_that_cannot_be_read_counts_unless_it_is_on_another_node(world, is_remote, costs):
+    await world.start(ONE)
+    found = ContainerData("shop-1", problem="timed out", is_remote=is_remote)
+    world.lb.backends["shop"].inspect_files = AsyncMock(return_value=found)
+
+    plan = await fetch_plan(world, "deploy")
+    assert (plan["costs"], len(plan["notes"])) == (costs, 1)
+
+
+async def test_a_restart_needs_no_consent_if_the_container_starts_again(world, files, monkeypatch):
+    await world.start(ONE)
+    files["shop-1"] = [UPLOAD]
+    monkeypatch.setattr("loadbalancer.fleet.model.instance.Instance.is_resumable", True)
+
+    assert (await fetch_plan(world, "restart"))["notes"] == []
+    assert (await fetch_plan(world, "deploy"))["costs"] == ["shop:data"]
+
+
+async def test_a_lower_count_asks_only_about_the_replicas_that_leave(world, files):
+    await world.start(TWO)
+    files["shop-1"] = [UPLOAD]
+    assert (await send(world, "apply", ONE))[0] == 200
+
+
+@pytest.mark.parametrize(
+    ("way", "command"), [("up", "loadbalancer up"), ("apply", "loadbalancer apply FILE")]
+)
+async def test_the_advice_fits_the_service_and_names_a_free_volume(world, files, way, command):
+    await start(world, way, ONE)
+    files["shop-1"] = [UPLOAD]
+    backend = world.lb.backends["shop"]
+    backend.list_volume_names = AsyncMock(return_value=["shop-data"])
+    backend.volume_seeder = lambda: AsyncMock(**{"list_volumes_to_seed.return_value": []})
+
+    (note,) = (await fetch_plan(world, "deploy"))["notes"]
+    assert_mentions(note["message"], command, '"shop-data-2:/data"')
+
+
+@pytest.mark.parametrize(
+    ("way", "text", "leaving"),
+    [
+        ("deploy", "", ["shop-1", "shop-2"]),
+        ("rollback", "", ["shop-1", "shop-2"]),
+        ("rollback of one service", "", ["shop-1", "shop-2"]),
+        ("apply", TWO + VARIABLE, ["shop-1", "shop-2"]),
+        ("apply", ONE, ["shop-2"]),
+        ("scale", "", ["shop-2"]),
+        ("removal by name", "", ["shop-1"]),
+        ("apply", TWO + ALLOW, []),
+        ("apply", TWO.replace("shop:1", "broken:1"), []),
+    ],
+)
+async def test_the_backend_learns_which_containers_have_left_with_consent(world, files, way, text, leaving):
+    await start(world, way, TWO, earlier=TWO + VARIABLE)
+    files["shop-1"] = files["shop-2"] = [UPLOAD]
+    replica_set = world.controllers["shop"].pool.replica_set
+    hostnames = {replica.instance.id: replica.hostname for replica in replica_set.members()}
+    world.lb.backends["shop"].accept_loss = accept_loss = AsyncMock()
+
+    await send(world, way, text, "consent=shop:data")
+    await world.settle()
+
+    # The consent does not cover a later removal.
+    await send(world, ("DELETE", "rm", {"n": 1}))
+    await world.settle()
+    assert sorted(hostnames[id] for call in accept_loss.call_args_list for id in call.args[0]) == leaving
 
 
 async def test_scale_is_checked_in_its_turn(world, files):

@@ -35,9 +35,6 @@ async def test_no_container_with_data_is_removed(world: ControlPlaneRig) -> None
                 await world.lb.spawn(command())
         assert set(engine.running) == containers
 
-        found.return_value = ContainerData("web-1", [database._replace(kind=FileKind.UNKNOWN)])
-        await world.lb.spawn(stop())
-
 
 @pytest.mark.virtual_time
 async def test_move_warns_if_maintenance_mode_cannot_be_stored(world: ControlPlaneRig) -> None:
