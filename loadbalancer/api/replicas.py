@@ -14,8 +14,6 @@ class MemberList(TypedDict):
     replicas: list[str]
     is_finishing_job: NotRequired[bool]
     """Present after a restart if the worker is replaced only once it has finished its job."""
-    notes: NotRequired[list[PlanNote]]
-    """Present after `/add` if a replica that ran alone with `stop-first` now has others beside it."""
 
 
 class ReplicaState(TypedDict):

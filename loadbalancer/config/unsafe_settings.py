@@ -68,6 +68,7 @@ def list_unsafe_settings(
     problems = [
         *_check_entries(settings, env_sources),
         *_check_static(settings),
+        *_check_autoscaled_writer(settings),
         *check_controls(settings, routes),
         *check_commands(settings),
     ]
@@ -130,11 +131,21 @@ def _list_pair_options(model: type[BaseModel]) -> list[tuple[str, str]]:
 
 def _check_static(settings: Settings) -> Iterator[tuple[str, str]]:
     directories = [directory for _, directory in map(split_mount, settings.static)]
-    volumes = settings.container_template.volumes if settings.container_template else settings.volume
-    for problem in check_static_data(directories, settings.persist, volumes):
+    for problem in check_static_data(directories, settings.persist, settings.all_volumes):
         yield "static", problem
     for problem in check_own_code(settings, directories):
         yield "static", problem
+
+
+def _check_autoscaled_writer(settings: Settings) -> Iterator[tuple[str, str]]:
+    # With a higher minimum, the replicas share their data from the outset.
+    may_multiply = settings.target_concurrency and settings.min_replicas <= 1 < settings.max_replicas
+    if may_multiply and settings.update_order == "stop-first" and (paths := settings.data_paths):
+        yield (
+            "target-concurrency",
+            f"autoscaling could add a second writer to {', '.join(paths)}, despite stop-first; set "
+            'max-replicas to 1, or if the program supports several writers, update-order to "start-first"',
+        )
 
 
 def _check_stray_keys(settings: Settings) -> Iterator[tuple[str, str]]:

@@ -25,7 +25,7 @@ The modules, in reading order:
 - `member_planner`: computes which members that count adds and removes.
 - `autoscaler`: adjusts the replica count to the load.
 - `scale_down_check`: keeps the autoscaler from removing a container that has data.
-- `single_writers`: decides whether a change multiplies a replica that must run alone.
+- `single_writers`: refuses a second replica beside one that must run alone.
 - `pause`: pauses requests and controls maintenance mode.
 - `freeze`: stops all programs for a moment, so that their files can be copied.
 - `api_views`: describes a pool in the types of the admin API.

@@ -18,10 +18,7 @@ from loadbalancer.admin.common.response_schemas import (
 )
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import current_pool
-from loadbalancer.api.findings import to_notes
 from loadbalancer.api.replicas import MemberList
-from loadbalancer.config.service_spec import WEB
-from loadbalancer.fleet.single_writers import check_scaled_writers
 
 replica_routes = Blueprint("replicas", __name__)
 
@@ -37,17 +34,11 @@ async def rep() -> Response:
 @document_request(AddRemoveReplicasRequest)
 @document_querystring(AddRemoveReplicasRequest)
 @document_response(MembersResponse)
-@document_errors(403)
+@document_errors(403, 409)
 async def add() -> Response:
     """Add replicas. Responds once they are in rotation."""
     change = await _read_membership_request(TOO_MANY_TO_ADD_MESSAGE)
-    pool = current_pool()
-    notes = to_notes(check_scaled_writers(pool.replica_set, WEB, pool.size + change.n))
-
-    members = await pool.add(change.n, change.hostnames)
-    if notes:
-        return success_response(MemberList(N=len(members), replicas=members, notes=notes))
-    return _respond_with_members(members)
+    return _respond_with_members(await current_pool().add(change.n, change.hostnames))
 
 
 @replica_routes.route("/rm", methods=["DELETE", "GET"])
@@ -103,7 +94,7 @@ async def lb_rm() -> Any:
 @replica_routes.post("/lb/replicas")
 @document_request(AddRemoveReplicasRequest)
 @document_response(MembersResponse)
-@document_errors(403)
+@document_errors(403, 409)
 async def add_replicas() -> Any:
     """Add replicas. Equivalent to `/add`."""
     return await add()

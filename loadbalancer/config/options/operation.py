@@ -45,7 +45,8 @@ class OperationOptions(RolloutOptions, OptionGroup):
         DEFAULT_REPLICAS,
         ge=0,
         description="The load balancer keeps this many replicas running, and replaces those that fail. With "
-        "autoscaling, the service starts with this number. A lower `max-replicas` lowers the default.",
+        "autoscaling, the service starts with this number. Without this key, a new service gets 1 if `up` "
+        "creates it or if it has `persist` or a writable volume, and an existing one keeps its count.",
         examples=["replicas = 5"],
     )
 
@@ -54,7 +55,7 @@ class OperationOptions(RolloutOptions, OptionGroup):
         ge=1,
         le=1000,
         description="The service can be scaled to at most this many replicas, whether by hand or by "
-        "autoscaling. A value below the running count is refused, so scale down first.",
+        "autoscaling. A value below the running count lowers that count.",
         examples=["max-replicas = 10"],
     )
 

@@ -119,8 +119,8 @@ class ProgramOptions(UpstreamOptions, StaticOptions, VersionOptions, ReplicaOpti
         None,
         description="With `start-first`, a replacement starts while the old replica still serves, and with "
         "`stop-first` only after it has stopped. Use `stop-first` if the two must not open the same data. "
-        "The default is `start-first`, except for a single worker that is a process or has a writable "
-        "volume.",
+        "By default, a single replica stops first if it has `persist` or a writable volume, or is a worker "
+        "that runs as a process. If you set `stop-first` for one with such data, it gets no second one.",
         examples=['update-order = "stop-first"'],
     )
 

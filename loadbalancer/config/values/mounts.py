@@ -43,6 +43,11 @@ def list_data_mounts(volumes: Iterable[str]) -> list[Mount]:
     ]
 
 
+def list_data_paths(volumes: Iterable[str], persist: Iterable[str]) -> list[str]:
+    """Return where a program writes its declared data: the persistent paths, and the writable volumes."""
+    return [*persist, *(mount.target for mount in list_data_mounts(volumes) if mount.is_writable)]
+
+
 def list_added_mounts(before: Iterable[str], after: Iterable[str]) -> list[Mount]:
     """Return the writable mounts of `after` that lie in no named volume or bind mount of `before`."""
     existing = [mount.target for mount in map(parse_mount, before) if mount.source]

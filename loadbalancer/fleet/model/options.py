@@ -29,7 +29,7 @@ class PoolOptions:
         fail_open: Whether replicas get requests while all their heartbeats return an error status.
         persistent_paths: The entries of `persist`, which all process replicas share.
         is_sticky: Whether the service has sticky sessions.
-        limiting_option: The option that sets `capacity`.
+        ring_capacity: The most replicas that the ring holds, or None if the policy uses no ring.
     """
 
     make_snapshot: Callable[[Sequence[Upstream]], Snapshot]
@@ -44,7 +44,7 @@ class PoolOptions:
     fail_open: bool = False
     persistent_paths: tuple[str, ...] = ()
     is_sticky: bool = False
-    limiting_option: str = "--max-replicas"
+    ring_capacity: int | None = None
 
     @property
     def size(self) -> int:

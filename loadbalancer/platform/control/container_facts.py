@@ -94,6 +94,7 @@ async def _inspect_edit(
     # When autoscaling ends, a count below `min-replicas` applies although it has not been edited.
     count = config.operation.fixed_replicas
     is_lowered = count is not None and count < len(desired.members) and count != desired.applied_replicas
+    is_lowered = is_lowered or config.operation.max_replicas < len(desired.members)
     if not (new or limit or is_lowered):
         return InspectedContainers(edit.name)
 
@@ -167,7 +168,7 @@ async def inspect_replicas(
     mounts = list_writable_targets(list_data_mounts(new.volumes if new else ()))
 
     replica_set = service.pool.replica_set
-    orders = UpdateOrders(replica_set.all_replicas, replica_set.options.start_first)
+    orders = replica_set.get_update_orders()
     inspections = []
     for replica in replicas:
         for instance in replica.instances:

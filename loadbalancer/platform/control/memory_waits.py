@@ -4,7 +4,6 @@ from loadbalancer.config.container_template import COMPOSE_STOP_TIMEOUT_SECONDS
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.unattended_restart import UnattendedRestart
-from loadbalancer.fleet.model.update_order import UpdateOrders, list_declared_data
 from loadbalancer.platform.service.core import Service
 
 WORKER_STOP_SECONDS = 900.0
@@ -24,23 +23,13 @@ def plan_restart(service: Service, replica: Replica, instance: Instance) -> Unat
     if replica.is_worker:
         return UnattendedRestart(0.0 if has_stop_timeout(service, instance) else WORKER_STOP_SECONDS)
 
-    stops_first = _must_stop_first(service, replica, instance)
+    stops_first = instance.restarts_in_place or service.pool.replica_set.get_update_orders().stops_first(
+        replica
+    )
     others_serve = any(
         other.is_in_rotation for other in service.pool.replica_set.replicas if other is not replica
     )
     return UnattendedRestart(stops_first=stops_first, causes_downtime=stops_first and not others_serve)
-
-
-def _must_stop_first(service: Service, replica: Replica, instance: Instance) -> bool:
-    """Return whether a memory restart stops the instance before its successor starts."""
-    replica_set = service.pool.replica_set
-    orders = UpdateOrders(replica_set.all_replicas, replica_set.options.start_first)
-    if instance.restarts_in_place or orders.stops_first(replica):
-        return True
-
-    # A deployment overlaps the two writers, with a warning. Here, nobody would read one.
-    data = list_declared_data(instance.version.spec, replica_set.options.persistent_paths, [instance])
-    return bool(data) and orders.is_at_risk(replica)
 
 
 def has_stop_timeout(service: Service, instance: Instance) -> bool:

@@ -144,17 +144,14 @@ class Planner:
         inspections = container_facts.list_inspections(plan, services, self._make_closed_backend)
         containers = await asyncio.gather(*inspections)
 
-        settings = {}
         running = {
             name: observe_running(services[name]) for name in plan.request.replicas if name in services
         }
         for edit in plan.edits:
-            if edit.change is not None:
-                settings[edit.name] = edit.entry.build_settings(self._context.settings).settings
-                if edit.name in services:
-                    running[edit.name] = observe_running(services[edit.name])
+            if edit.change is not None and edit.name in services:
+                running[edit.name] = observe_running(services[edit.name])
                 await yield_if_needed()
-        return replace(facts, containers=containers, settings=settings, running=running)
+        return replace(facts, containers=containers, running=running)
 
 
 def list_serving(controllers: Mapping[str, ServiceController]) -> dict[str, ServingService]:

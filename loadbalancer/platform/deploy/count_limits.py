@@ -16,7 +16,6 @@ from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_health import sort_for_keeping
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.model.update_order import UpdateOrders
 from loadbalancer.platform.state.desired import DesiredService
 
 
@@ -27,10 +26,11 @@ def find_web_limit(
     if old.upstream or new.upstream or not new.has_web:
         return None
 
-    # As after the deployment, a count from `scale`, `/add` or autoscaling stays unless `replicas` is edited.
+    # As after the deployment, a count from `scale`, `/add` or autoscaling stays unless a key lowers it.
+    count = len(desired.members) + len(desired.surplus_members)
     if options.scaling is not None or options.size == desired.applied_replicas:
-        return None
-    if options.size >= max(desired.applied_replicas, len(desired.members) + len(desired.surplus_members)):
+        return options.capacity if count > options.capacity else None
+    if options.size >= max(desired.applied_replicas, count):
         return None
 
     # Static files take over only at the end, and the site must be served until then.
@@ -85,5 +85,5 @@ def must_wait_for_surplus(replica: Replica, replica_set: ReplicaSet, limit: int 
     # This needs no limit, because a `scale` just before the deployment leaves draining replicas too.
     if not any(other.instances and not other.should_run for other in replicas):
         return False
-    orders = UpdateOrders(replicas, replica_set.options.start_first)
+    orders = replica_set.get_update_orders()
     return orders.is_single(replica) and orders.stops_first(replica)

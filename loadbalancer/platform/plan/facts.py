@@ -6,7 +6,6 @@ from typing import NamedTuple
 
 from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.plan.checks.containers import InspectedContainers
 from loadbalancer.platform.state.desired import DesiredService
@@ -77,18 +76,16 @@ class Switch:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """All that was inspected for one plan. The last three fields are empty if it leaves out the replicas.
+    """All that was inspected for one plan. The last two fields are empty if it leaves out the replicas.
 
     Args:
         data: For each service that is edited, or that the request removes, by name.
         containers: Those that the change removes.
-        settings: The new options of each service that an edit changes, by name.
-        running: Those of these services that exist.
+        running: The existing services that are edited, scaled or restarted, by name.
     """
 
     data: Mapping[str, ServiceData] = field(default_factory=dict)
     switches: Sequence[Switch] = ()
 
     containers: Sequence[InspectedContainers] = ()
-    settings: Mapping[str, Settings] = field(default_factory=dict)
     running: Mapping[str, RunningService] = field(default_factory=dict)

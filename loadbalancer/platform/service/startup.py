@@ -12,7 +12,7 @@ from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica_set import PoolPhase, ReplicaSet
-from loadbalancer.fleet.replica_count import check_capacity, compute_replica_count
+from loadbalancer.fleet.replica_count import check_capacity, compute_unlimited_count
 from loadbalancer.fleet.rules.exit_reasons import NOT_STARTED_REASON, strip_log_tail
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.state.adoption import restore_process_types
@@ -150,8 +150,8 @@ class ServiceStartup:
             instance.complete_version(complete_labelled_version(instance.version, source))
 
         desired = recovery.adopt_instances(stored, found, serving, now)
-        if compute_replica_count(desired, config.pool) > config.pool.capacity:
-            check_capacity(compute_replica_count(desired, new_config.pool), new_config.pool)
+        if compute_unlimited_count(desired, config.pool) > config.pool.capacity:
+            check_capacity(compute_unlimited_count(desired, new_config.pool), new_config.pool)
         return desired
 
     async def find_retry_problem(

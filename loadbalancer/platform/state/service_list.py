@@ -70,6 +70,8 @@ class ServiceEntry(RouteSettings):
     """See `ServiceSettings`. The files of a project are on its client."""
     is_new: bool = False
     """Whether a configuration change has added this active service, and it has not served yet."""
+    has_default_count: bool = False
+    """Whether `replicas` was left out, until `default_counts` has chosen its value."""
 
     @classmethod
     def from_service(cls, service: ServiceSettings) -> Self:
@@ -77,7 +79,14 @@ class ServiceEntry(RouteSettings):
         options = ServiceOptions.model_validate(service.settings.dump_service_options())
         routes = service.route_settings.route_fields
         files, env_sources = dict(service.files), dict(service.env_sources)
-        return cls(name=service.name, options=options, files=files, env_sources=env_sources, **routes)
+        return cls(
+            name=service.name,
+            options=options,
+            files=files,
+            env_sources=env_sources,
+            has_default_count=service.has_default_count,
+            **routes,
+        )
 
     @property
     def is_sample(self) -> bool:

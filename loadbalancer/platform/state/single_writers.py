@@ -6,7 +6,7 @@ rollback keeps the count, so the old version is marked, and `plan.checks.writers
 
 from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import WEB, ServiceSpec
-from loadbalancer.fleet.model.update_order import demands_stop_first
+from loadbalancer.fleet.model.update_order import demands_stop_first, list_declared_data
 from loadbalancer.platform.state.configuration import DesiredConfiguration
 from loadbalancer.platform.state.deployment import Deployment
 
@@ -25,6 +25,12 @@ def list_single_writers(desired: DesiredConfiguration, spec: ServiceSpec) -> lis
         for name in spec.process_types
         if counts.get(name, 1) == 1 and demands_stop_first(spec, name, start_first)
     ]
+
+
+def list_types_with_data(desired: DesiredConfiguration, spec: ServiceSpec) -> list[str]:
+    """Return the process types that write to declared data. A later version may let `scale` multiply them."""
+    persist = desired.config.data.persist if desired.config else ()
+    return [name for name in spec.process_types if list_declared_data(spec.for_process(name), persist, ())]
 
 
 def list_multiplied_types(desired: DesiredConfiguration, record: Deployment) -> list[str]:

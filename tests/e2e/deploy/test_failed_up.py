@@ -63,3 +63,14 @@ def test_no_version_is_said_to_serve_after_down(tmp_path: Path) -> None:
         assert get(lb, "/static/number.txt").body != b"1"
         assert "No version is serving" in output
         assert "still serving" not in output
+
+
+@pytest.mark.parametrize("before", ["", 'persist = "data/"\n'], ids=["new data", "same data"])
+def test_broken_page_is_rolled_back_although_the_old_version_stops_first(tmp_path: Path, before: str) -> None:
+    with LoadBalancer(replicas=1) as lb:
+        assert_succeeds(run_in(write_shop(tmp_path, 1, before), lb, "up"))
+
+        app = write_shop(tmp_path, 2, 'persist = "data/"\n') / "app.py"
+        app.write_text(app.read_text().replace("(200)", '(500 if self.path == "/" else 200)'))
+        assert run_in(tmp_path, lb, "up").returncode == 1
+        assert get(lb, "/").json[0] == 1

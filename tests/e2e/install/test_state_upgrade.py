@@ -14,7 +14,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, run_cli, url_of
 from tests.support.folders import write_files
-from tests.support.harness import LoadBalancer, eventually, loadbalancer
+from tests.support.harness import PYTHON, LoadBalancer, eventually, loadbalancer
 from tests.support.hot_restart import hot_restart
 from tests.support.load import background_load
 from tests.support.releases import BEFORE_2_0, WITH_HEARTBEAT_PORT, WITH_ROUTE_TABLES, Installation
@@ -263,3 +263,31 @@ def test_a_hot_restart_from_an_older_release_is_refused_before_it_lets_go(
         assert "1.13.0 is running; restart the load balancer normally" in " ".join(result.stderr.split())
         lb.assert_not_logged(LogCode.DESIRED_STATE_RESTORED, LogCode.REPLICA_UP, after=mark)
         assert lb.call("GET", "/home").status == 200
+
+
+def test_services_without_a_count_keep_their_three_replicas(lb: Server, tmp_path: Path) -> None:
+    def format_table(name: str) -> str:
+        command = json.dumps(f"{PYTHON} -S -m http.server $PORT --bind 127.0.0.1")
+        keys = (
+            'folder = "."\npersist = "data/"\nupdate-order = "stop-first"\nheartbeat-path = "/"\nbake = 0\n'
+        )
+        return f'[service.{name}]\nhost = "{name}.test"\ncommand = {command}\n{keys}'
+
+    def count_replicas() -> list[int]:
+        return [lb.call("GET", f"/rep?service={name}").json["message"]["N"] for name in ("blog", "wiki")]
+
+    blog = write_files(tmp_path / "blog", {"lb.toml": format_table("blog"), "index.html": "1"})
+    lb.run_earlier("up", "--config", str(blog / "lb.toml"))
+
+    write_files(tmp_path / "wiki", {"index.html": "1"})
+    lb.config.write_text(lb.config.read_text() + format_table("wiki").replace('"."', '"wiki"'))
+    lb.run_earlier("apply", str(lb.config))
+    assert count_replicas() == [3, 3]
+
+    lb.upgrade()
+    assert count_replicas() == [3, 3]
+
+    write_files(blog, {"index.html": "2"})
+    assert_succeeds(run_cli(lb, "up", "--config", str(blog / "lb.toml")))
+    assert_succeeds(run_cli(lb, "apply", str(lb.config)))
+    assert count_replicas() == [3, 3]

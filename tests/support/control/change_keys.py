@@ -85,6 +85,7 @@ _COMPANIONS = {
 }
 """For each key that needs another one, that key."""
 
+_COUNT_KEYS = ("replicas", WORKER_COUNT)
 _FILE_KEYS = ("basic_auth_file", "env_file", "error_pages", "upstream_ca")
 
 
@@ -156,6 +157,11 @@ class TableWriter:
         if "error_page_contents" in table and not self.is_project:
             return False
         if "procfile" in table and "image" not in table:  # Only the simulated images have a Procfile.
+            return False
+
+        # Whether a second replica is refused depends on the history. `test_single_writers` covers that.
+        has_several = "target_concurrency" in table or max(table.get(key, 1) for key in _COUNT_KEYS) > 1
+        if has_several and table.get("update_order") == "stop-first" and table.keys() & {"persist", "volume"}:
             return False
 
         try:

@@ -23,7 +23,6 @@ from loadbalancer.cli.compose.reading.project import ComposeProject, Container
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.values.mounts import Mount, list_data_mounts
 from loadbalancer.fleet.model.update_order import demands_stop_first
-from loadbalancer.fleet.single_writers import IF_SINGLE_WRITER
 from loadbalancer.migrations.compose import find_former_hostname
 from loadbalancer.platform.plan.checks.advice import describe_detachment, is_given_up, summarize_detachment
 from loadbalancer.platform.state.config_merge import add_deployed_variables
@@ -261,7 +260,7 @@ def _compare_writers(
     if ran_alone and written:
         problem = Problem(
             f"one replica ran alone with stop-first, but {process.count} will now write to {min(written)}",
-            f"{IF_SINGLE_WRITER}, set replicas to 1",
+            "if only one may write to its data, set replicas to 1",
         )
         yield make_data_note(process.service, "shares_data", problem, is_cost=False)
 

@@ -72,7 +72,7 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_each_edit(access.check_edit), _ALL),
     # The replicas that a change replaces, removes or adds
     (_once(replicas.check_written_files), _ALL),
-    (_each_edit(writers.check_edit), _AFTER_START),
+    (_each_edit(writers.check_edit), _ALL),
     (_each_edit(replicas.check_edit), _ALL),
     (_once(writers.check_scaling), _ALL),
     # Another version without an edit
@@ -80,7 +80,6 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_each_switch(volumes.refuse_rollback), {Trigger.ROLLBACK}),
     (_each_switch(volumes.check_switch), _ALL),
     (_each_switch(folders.check_switch), _ALL),
-    (_each_switch(writers.check_switch), _ALL),
     (_each_switch(replicas.check_switch), _ALL),
     (_each_switch(access.check_rollback), {Trigger.ROLLBACK}),
     (_each_switch(writers.check_rollback), {Trigger.ROLLBACK}),

@@ -23,7 +23,9 @@ def check_replica_switch(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     if has_web_replicas and diff_part(
         desired.get_settings(desired.expected_version.number), planned.settings
     ):
-        effect = "requests wait" if spec.update_order == "stop-first" else "twice as many run"
+        options = edit.entry.options
+        is_default = len(desired.members) == 1 and options.data_paths and not options.update_order
+        effect = "requests wait" if spec.update_order == "stop-first" or is_default else "twice as many run"
         text = (
             "the new replicas need other request settings than the old ones, so all are replaced at once, "
             f"and {effect} meanwhile"

@@ -1,109 +1,58 @@
-"""Finds the changes after which two instances write to data that may allow only one. No I/O.
+"""Refuses the changes that would give a single writer a second replica. No I/O.
 
-`fleet.single_writers` has the rule, because `/add` needs it too.
+`fleet.single_writers` says what that is, because `/add` and the autoscaler need it too. A file that lets such
+a service autoscale is refused by `config.unsafe_settings`.
 """
 
 from collections.abc import Iterator, Sequence
 
+from loadbalancer.api.commands import Command
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Problem, Remedy
-from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, get_spec
-from loadbalancer.config.settings import Settings
-from loadbalancer.config.values.validators import parse_size
+from loadbalancer.config.service_spec import WEB, ServiceVersion, get_spec
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.model.update_order import demands_stop_first, describe_two_writers, list_declared_data
+from loadbalancer.fleet.model.update_order import demands_stop_first, list_declared_data
 from loadbalancer.fleet.replica_count import compute_replica_count
-from loadbalancer.fleet.single_writers import (
-    IF_SINGLE_WRITER,
-    Writers,
-    add_limits,
-    advise_on_writers,
-    check_scaled_writers,
-    is_multiplied,
-    make_scale_command,
-    observe_writers,
-)
+from loadbalancer.fleet.single_writers import check_writer_count, make_second_writer_error
 from loadbalancer.platform.plan.change import ChangePlan, Edit
-from loadbalancer.platform.plan.facts import RunningService, Switch
+from loadbalancer.platform.plan.facts import Switch
 from loadbalancer.platform.state.desired import DesiredService
+from loadbalancer.platform.state.single_writers import list_single_writers
 
 
-def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
-    if (settings := plan.facts.settings.get(edit.name)) is not None:
-        yield from check_settings(edit.name, settings, plan.facts.running.get(edit.name))
+def check_edit(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
+    """Raise `ConflictError` if an edit raises the count of a single writer, and keeps its `stop-first`."""
+    desired, options = edit.observed.desired, edit.entry.options
+    if edit.change is None or desired is None or desired.current_version is None:
+        return ()
+
+    # A count from `scale` stays, unless `replicas` is edited.
+    counts = dict(desired.apply_worker_counts(edit.spec).worker_counts)
+    if options.target_concurrency:
+        counts[WEB] = options.min_replicas
+    elif options.replicas != desired.applied_replicas:
+        counts[WEB] = options.replicas
+
+    for process in list_single_writers(desired, desired.current_version.spec):
+        if counts.get(process, 1) <= 1 or process not in edit.spec.process_types:
+            continue
+
+        paths = list_declared_data(edit.spec.for_process(process), options.persist, ())
+        if paths and demands_stop_first(edit.spec, process, options.start_first_types):
+            raise make_second_writer_error(process, paths, f"{edit.name}: ")
+    return ()
 
 
-def check_settings(name: str, settings: Settings, service: RunningService | None) -> Iterator[Finding]:
-    """Yield the findings that apply once a service, which may be new, has `settings`."""
-    spec = settings.service_spec()
-    replica_set = service.replica_set if service else None
-
-    count = settings.replicas
-    if replica_set is not None and replica_set.size and count == replica_set.options.replicas:
-        count = replica_set.size  # A count from `scale` stays.
-
-    if count == 1 and (paths := _list_web_data(spec, settings.persist, replica_set)):
-        if settings.update_order is None:
-            yield _describe_overlap(name, paths)
-        if settings.update_order != "start-first" and parse_size(settings.max_memory_restart):
-            text = (
-                "visitors will wait during each restart for max-memory-restart, because the only replica has "
-                "data and stops first"
-            )
-            remedy = 'if the program supports two writers, as SQLite does, set update-order to "start-first"'
-            yield Finding(Kind.NOTICE, name, text, [remedy])
-
-    for process, new in _list_configured_writers(settings, spec, count, service).items():
-        old = None
-        if service is not None and process in service.spec.process_types:
-            old = observe_writers(service.replica_set, process)
-
-        if demands_stop_first(spec, process, settings.start_first_types) and is_multiplied(old, new):
-            yield _describe_multiplication(name, process, new)
-
-
-def _list_configured_writers(
-    settings: Settings, spec: ServiceSpec, web_count: int, service: RunningService | None
-) -> dict[str, Writers]:
-    writers = {}
-    if service is not None and service.desired.runnable_number is not None:
-        counts = service.desired.apply_worker_counts(spec).worker_counts
-        writers = {process: Writers(count) for process, count in counts.items()}
-        if spec.has_web:
-            writers[WEB] = Writers(web_count)
-
-    if settings.target_concurrency:
-        writers[WEB] = Writers(web_count, settings.min_replicas, settings.max_replicas)
-    return writers
-
-
-def _describe_multiplication(name: str, process: str, writers: Writers) -> Finding:
-    if writers.is_autoscaled:
-        text = f"autoscaling can run up to {writers.peak} web replicas at once, despite stop-first"
-        return Finding(Kind.SHARES_DATA, name, text, [advise_on_writers(name, process, writers)])
-
-    text = f"one {process} replica ran alone with stop-first, but {writers.replicas} will run at once"
-    return Finding(Kind.SHARES_DATA, name, text, [f"{IF_SINGLE_WRITER}, set replicas to 1"])
-
-
-def check_scaling(plan: ChangePlan) -> Iterator[Finding]:
+def check_scaling(plan: ChangePlan) -> Sequence[Finding]:
+    """Refuse a `scale` in its dry run, before the command has scaled any other process type."""
     for name, change in plan.request.replicas.items():
         if (service := plan.facts.running.get(name)) is not None:
             for process, count in change.counts.items():
-                yield from check_scaled_writers(service.replica_set, process, count)
-
-
-def check_switch(switch: Switch) -> Iterator[Finding]:
-    replica_set = switch.service.replica_set
-    orders = switch.running.spec.update_order, switch.target.spec.update_order
-    has_order = WEB in replica_set.options.start_first or "stop-first" in orders
-    if has_order or replica_set.size != 1 or not switch.replaces_replicas:
-        return
-
-    if paths := _list_web_data(switch.next_mounts, replica_set.options.persistent_paths, replica_set):
-        yield _describe_overlap(switch.name, paths)
+                check_writer_count(service.replica_set, process, count)
+    return ()
 
 
 def refuse_rollback(switch: Switch) -> Sequence[Finding]:
@@ -116,50 +65,49 @@ def refuse_rollback(switch: Switch) -> Sequence[Finding]:
     if not names:
         return ()
 
-    replicas = " and ".join(f"{writers[name].peak} {name} replicas" for name in names)
+    replicas = " and ".join(f"{writers[name]} {name} replicas" for name in names)
     problem = Problem(
         f"nothing was rolled back: version {target.number} ran alone with stop-first, and could lose writes "
         f"with the {replicas} that a rollback keeps",
-        Remedy("before you roll back, run", make_scale_command(replica_set.name, names)),
+        Remedy("before you roll back, run", _make_scale_command(replica_set.name, names)),
     )
     raise ConflictError(problem, code=ErrorCode.SINGLE_WRITER)
 
 
 def check_rollback(switch: Switch) -> Iterator[Finding]:
-    """Yield a warning for each `stop-first` process type of the target that gets several replicas."""
+    """Warn where `refuse_rollback` cannot tell whether the target ran alone, or has no way out to offer."""
     replica_set, target = switch.service.replica_set, switch.target
+    options = replica_set.options
 
-    for process, writers in _list_rollback_writers(replica_set, switch.service.desired, target).items():
-        if demands_stop_first(target.spec, process, replica_set.options.start_first):
-            cause = "autoscaling can give it" if writers.is_autoscaled else "the rollback gives it"
-            text = (
-                f"version {target.number} has stop-first, but {cause} {writers.peak} {process} replicas at "
-                "once"
-            )
-            yield Finding(
-                Kind.SHARES_DATA, switch.name, text, [advise_on_writers(switch.name, process, writers)]
-            )
+    for process, count in _list_rollback_writers(replica_set, switch.service.desired, target).items():
+        has_data = list_declared_data(target.spec.for_process(process), options.persistent_paths, ())
+        if has_data and demands_stop_first(target.spec, process, options.start_first):
+            text = f"version {target.number} has stop-first, but will run as {count} {process} replicas"
+            remedy: str = "if only one may write to its data, set min-replicas and max-replicas to 1"
+            if process != WEB or options.scaling is None:
+                command = _make_scale_command(switch.name, [process])
+                remedy = Remedy("if only one may write to its data, run", command)
+            yield Finding(Kind.SHARES_DATA, switch.name, text, [remedy])
 
 
 def _list_rollback_writers(
     replica_set: ReplicaSet, desired: DesiredService, target: ServiceVersion
-) -> dict[str, Writers]:
-    """Return the process types that a rollback to `target` would multiply, had they run alone in it."""
+) -> dict[str, int]:
+    """Return the count of each process type that would have several replicas after a rollback to `target`."""
     current = desired.current_version
     if current is None or current.shares_replicas_with(target):
         return {}
 
     writers = {
-        process.name: Writers(desired.worker_counts.get(process.name, process.replicas))
+        process.name: desired.worker_counts.get(process.name, process.replicas)
         for process in target.spec.processes
     }
     if target.spec.has_web and not target.spec.upstream:
         # The count of a deployment that has just ended, or of a running `scale`, may not be in effect yet.
         running = sum(replica.should_run for replica in replica_set.replicas)
-        count = max(running, compute_replica_count(desired, replica_set.options))
-        writers[WEB] = add_limits(replica_set, WEB, count)
+        writers[WEB] = max(running, compute_replica_count(desired, replica_set.options))
 
-    return {process: new for process, new in writers.items() if is_multiplied(Writers(1), new)}
+    return {process: count for process, count in writers.items() if count > 1}
 
 
 def _can_scale(replica_set: ReplicaSet, desired: DesiredService, process: str) -> bool:
@@ -170,13 +118,5 @@ def _can_scale(replica_set: ReplicaSet, desired: DesiredService, process: str) -
     return process in spec.process_types
 
 
-def _list_web_data(spec: ServiceSpec, persist: Sequence[str], replica_set: ReplicaSet | None) -> list[str]:
-    """Return the persistent paths and the volumes to which a web replica of `spec` writes."""
-    replicas = replica_set.replicas if replica_set else []
-    instances = [instance for replica in replicas for instance in replica.instances]
-    return list_declared_data(spec, persist, instances) if spec.has_web else []
-
-
-def _describe_overlap(name: str, paths: Sequence[str]) -> Finding:
-    problem = describe_two_writers(paths)
-    return Finding(Kind.SHARES_DATA, name, problem.summary, problem.remedies)
+def _make_scale_command(service: str, processes: Sequence[str]) -> Command:
+    return Command("scale", [f"{service or DEFAULT_SERVICE}.{process}=1" for process in processes])

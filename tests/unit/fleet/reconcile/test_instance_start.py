@@ -236,7 +236,10 @@ async def test_command_does_not_wait_for_the_network_of_a_volume(command):
         volumes=("data:/data",),
         update_order="start-first" if command == "restart" else "stop-first",
     )
-    async with running_service(backend, replicas=1, spec=spec, start=8.0) as (service, _):
+
+    # A single replica with a volume would stop first.
+    replicas = 2 if command == "restart" else 1
+    async with running_service(backend, replicas=replicas, spec=spec, start=8.0) as (service, _):
         backend.next_program = Program(TIMED_OUT, inspector=LOST_NODE)
         if command == "restart":
             with raises_code(BackendError, ErrorCode.START_TIMEOUT, OVERLAY_PORTS):

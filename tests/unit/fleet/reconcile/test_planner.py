@@ -201,6 +201,7 @@ def test_each_replica_gets_one_instance_of_its_version(descriptions, options, ex
     case("busy", [stop_first("serving 1 busy"), HEALTHY], ""),
     case("unreachable", [stop_first("serving 1 unreachable"), HEALTHY], ""),
     case("no reserve", [stop_first("reserve 1", wants=2)], "end S1a", reserve_version=1),
+    case("single replica with persist", [replica("serving 1", wants=2)], "stop-first S1a", persist=["data/"]),
     case("single worker with a volume", [worker("serving 1", wants=2, spec=VOLUME)], "stop-first S1a"),
     case("worker may overlap", [worker("serving 1", wants=2, spec=VOLUME)], "start S1", start_first=["mail"]),
 )

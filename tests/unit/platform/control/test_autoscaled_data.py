@@ -230,7 +230,6 @@ async def test_up_asks_when_the_count_falls_to_its_default(world, containers, be
     [
         ({"replicas": 2}, {}, "/app/uploads/"),
         ({}, {"image": "shop:2"}, "/app/uploads/"),
-        ({"update_order": "stop-first"}, {"update_order": "stop-first", "replicas": 2}, "at once"),
         ({}, {"replicas": 2}, None),
     ],
 )

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.model.instance import Instance
 from tests.support.control.process_types import process_table, running, start, watch_overlap
 from tests.support.control.rig import ControlPlaneRig, service_table
@@ -75,25 +74,26 @@ async def test_renamed_worker_with_a_volume_does_not_overlap_its_former_self(wor
 
 
 @pytest.mark.parametrize(
-    ("options", "warnings"),
+    ("options", "peak"),
     [
         ({"volume": "data:/data"}, 1),
-        ({"volume": "data:/data", "replicas": 2}, 0),
-        ({"volume": "data:/data", "update_order": "stop-first"}, 0),
-        ({"volume": "data:/data", "update_order": "start-first"}, 0),
-        ({"volume": "data:/data:ro"}, 0),
+        ({"volume": "data:/data", "replicas": 2}, 3),
+        ({"volume": "data:/data", "update_order": "start-first"}, 2),
+        ({"volume": "data:/data:ro"}, 2),
+        ({"volume": "/var/run/docker.sock:/var/run/docker.sock"}, 2),
     ],
 )
 @pytest.mark.virtual_time
-async def test_single_web_replica_with_a_volume_is_warned_about_once(
-    world: ControlPlaneRig, options: dict[str, Any], warnings: int
-) -> None:
+async def test_update_order_of_a_web_replica(world, options, peak):
     await start(world, service_table("shop", **options))
-    assert len(world.logged(LogCode.VOLUME_SHARED)) == warnings
+    watch_overlap(world, "web", peaks := [])
     await world.call("POST", "/shop/replicas/shop-1/restart")
-    assert ["/data" in record["reason"] for record in world.logged(LogCode.VOLUME_SHARED)] == [
-        True
-    ] * warnings
+    assert peaks == [peak]
+
+    await world.settle()
+    await world.call("POST", "/shop/deploy", {"image": "shop:2"})
+    await world.settle()
+    assert max(peaks) == peak
 
 
 @pytest.mark.parametrize(("old", "new"), [(10, 300), (300, 10)])

@@ -2,8 +2,6 @@
 
 import asyncio
 import math
-import random
-import tomllib
 from collections import Counter
 from types import SimpleNamespace
 
@@ -14,16 +12,11 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.app.hot_restart.control_switch import find_activity
 from loadbalancer.backends.docker.volumes.anonymous import LABEL_SEEDED_MOUNTS, list_seeded_targets
 from loadbalancer.cli.follow.verdict import is_starting
-from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
 from loadbalancer.fleet.model.inspector import InstanceInspector, empty_output
-from loadbalancer.fleet.model.update_order import list_declared_data
 from loadbalancer.platform.backup.quiescing import keep_stopped
 from loadbalancer.platform.control.memory_waits import WORKER_STOP_SECONDS
-from loadbalancer.platform.control.service_settings import build_pool_options
 from loadbalancer.platform.jobs.runner import JobRunner
-from loadbalancer.platform.plan.checks.writers import check_settings
 from tests.support.container_templates import make_inspect_data
 from tests.support.control.memory import Memory, get_id, list_problems, list_restarts, shop
 from tests.support.control.process_types import process_table, running, start, watch_overlap
@@ -527,49 +520,6 @@ async def test_command_of_exec_postpones_the_restart_of_its_replica(world, memor
     commands.clear()
     await advance_time(10)
     assert list_restarts(world) == ["shop-2", "shop-1"]
-
-
-# The warning about two writers
-
-
-@pytest.mark.parametrize(
-    ("options", "warns"),
-    [
-        ({}, True),
-        ({"replicas": 2}, False),
-        ({"update_order": "stop-first"}, False),
-        ({"update_order": "start-first"}, False),
-        ({"volume": "data:/data:ro"}, False),
-    ],
-)
-@pytest.mark.virtual_time
-async def test_up_and_rollback_warn_about_two_writers(world, options, warns):
-    def count(notes):
-        return sum(note["code"] == "shares_data" and "/data" in note["message"] for note in notes)
-
-    await world.start("")
-    for image in ("shop:1", "shop:2"):
-        table = tomllib.loads(shop(**{"image": image, "volume": "data:/data", **options}))["service"]["shop"]
-        body = {"services": {"shop": {"options": table}}, "names": ["shop"]}
-        _, planned = await world.admin_request("PUT", "/lb/projects/shop?check=true", body)
-        assert count(planned["plan"]["notes"]) == warns
-        await world.admin_request("PUT", "/lb/projects/shop", body)
-        await world.settle()
-
-    planned = await world.call("POST", "/shop/rollback", {"scope": "project", "check": True})
-    assert count(planned["notes"]) == warns
-
-
-def test_volume_counts_before_its_image_is_uploaded():
-    assert list_declared_data(ServiceSpec(code="digest", volumes=("data:/data",)), (), []) == ["/data"]
-
-
-@pytest.mark.parametrize(("persist", "warns"), [(["data/"], True), ([], False)])
-async def test_persistent_paths_count_as_a_volume_does(persist, warns):
-    settings = Settings(backend="process", command="serve", folder=".", replicas=1, persist=persist)
-    options = build_pool_options(settings, random.Random(1))
-    assert list_declared_data(options.spec, options.persistent_paths, []) == persist
-    assert any(check_settings("shop", settings, None)) == warns
 
 
 @pytest.mark.virtual_time

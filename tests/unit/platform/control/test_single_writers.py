@@ -1,4 +1,8 @@
-"""Neither a rollback nor `scale` multiplies a single writer unnoticed, in virtual time."""
+"""No command gives a single writer a second replica, in virtual time."""
+
+import asyncio
+import signal
+import tomllib
 
 import pytest
 
@@ -12,7 +16,9 @@ PROCESSES = pytest.mark.parametrize("process", ["web", "worker"])
 
 def shop(version, replicas, process="web", **options):
     if process == "web":
-        return service_table("shop", image=f"shop:{version}", replicas=replicas, **options)
+        return service_table(
+            "shop", image=f"shop:{version}", replicas=replicas, **{"volume": "data:/data", **options}
+        )
     return shop(version, 1) + process_table(process, replicas=replicas, **options)
 
 
@@ -93,19 +99,6 @@ async def test_service_that_returns_with_more_replicas_is_marked(world, process)
 
 
 @PROCESSES
-@pytest.mark.parametrize("replicas", [1, 5])
-@pytest.mark.virtual_time
-async def test_scaled_count_stays_with_a_warning(world, process, replicas):
-    await start(world, single(1, process))
-    assert len((await scale(world, process, 4))["notes"]) == 1
-    assert "notes" not in await scale(world, process, 5)
-
-    await deploy(world, shop(2, replicas, process))
-    assert await roll_back(world) == 1
-    assert running(world)[process, 1] == 5
-
-
-@PROCESSES
 @pytest.mark.virtual_time
 async def test_version_without_stop_first_returns_silently(world, process):
     await start(world, shop(1, 1, process))
@@ -117,27 +110,10 @@ async def test_version_without_stop_first_returns_silently(world, process):
     assert running(world)[process, 1] == 3
 
 
-@pytest.mark.parametrize("is_scaled_first", [False, True])
-@pytest.mark.virtual_time
-async def test_mark_ends_only_when_the_user_scales_that_version(world, is_scaled_first):
-    await start(world, single())
-    await deploy(world, shop(2, 3))
-    await scale(world, "web", 1)
-    await roll_back(world)
-
-    await scale(world, "web", 2 if is_scaled_first else 1)
-    await deploy(world, shop(3, 3))
-    await scale(world, "web", 2)
-    if is_scaled_first:
-        assert await roll_back(world) == 1
-    else:
-        await assert_refused(world)
-
-
 @pytest.mark.virtual_time
 async def test_autoscaling_only_warns(world):
     await start(world, single())
-    await deploy(world, shop(2, 3, target_concurrency=5, min_replicas=1, max_replicas=5))
+    await deploy(world, shop(2, 3, target_concurrency=5, min_replicas=2, max_replicas=5))
     assert await roll_back(world) == 1
     assert world.controllers["shop"].service.desired.current == 1
 
@@ -151,8 +127,8 @@ async def test_removed_process_type_only_warns_because_it_cannot_be_scaled(world
 
 @pytest.mark.virtual_time
 async def test_rollback_that_keeps_the_replicas_multiplies_nothing(world):
-    await start(world, single())
-    await deploy(world, shop(1, 3, update_order="stop-first", response_timeout=90))
+    await start(world, single(volume=[]))
+    await deploy(world, shop(1, 3, volume=[], update_order="stop-first", response_timeout=90))
     assert not world.controllers["shop"].service.desired.single_writers
     assert await roll_back(world) == 0
 
@@ -166,91 +142,126 @@ async def test_failed_or_aborted_deployment_returns_and_marks_nothing(world):
     assert await roll_back(world) == 0
     assert running(world) == {("web", 1): 1}
 
-    await deploy(world, single(3))
-    await scale(world, "web", 3)
-    assert await roll_back(world) == 1
-
 
 @PROCESSES
 @pytest.mark.virtual_time
-async def test_unedited_count_marks_nothing(world, process):
-    await start(world, shop(1, 3, process, update_order="stop-first"))
-    await scale(world, process, 1)
-    await deploy(world, shop(2, 3, process))
+async def test_rollback_is_refused_after_a_later_version_was_scaled(world, process):
+    await start(world, single(1, process))
+    await deploy(world, shop(2, 1, process))
     await scale(world, process, 3)
-    assert await roll_back(world) == 1
+    await assert_refused(world, process)
 
 
+async def assert_second_is_refused(world, method, path, body, key="update-order"):
+    before = running(world)
+    status, message = await world.admin_request(method, f"/lb/{path}", body)
+    assert (status, world.last_error_code) == (409, ErrorCode.SINGLE_WRITER)
+    assert f'set {key} to "start-first"' in message
+    assert "/data" in message
+
+    await world.settle()
+    assert running(world) == before
+
+
+@pytest.mark.parametrize(
+    ("process", "path", "body"),
+    [
+        ("web", "add", {"n": 1}),
+        ("web", "replicas", {"n": 1}),
+        ("web", "processes/web/scale", {"replicas": 2}),
+        ("web", "processes/web/scale?check=true", {"replicas": 2}),
+        ("worker", "processes/worker/scale", {"replicas": 2}),
+    ],
+)
 @pytest.mark.virtual_time
-async def test_add_warns_once(world):
-    await start(world, single())
-    assert len((await world.call("POST", "/shop/add", {"n": 1}))["notes"]) == 1
-    assert "notes" not in await world.call("POST", "/shop/add", {"n": 1})
+async def test_second_replica_is_refused(world, process, path, body):
+    await start(world, single(1, process))
+    key = "update-order" if process == "web" else "process.worker.update-order"
+    await assert_second_is_refused(world, "POST", f"services/shop/{path}", body, key)
 
 
 @PROCESSES
-@pytest.mark.parametrize(
-    ("replicas", "order", "warns"),
-    [(1, "stop-first", True), (2, "stop-first", False), (1, "start-first", False)],
-)
+@pytest.mark.parametrize(("replicas", "status"), [(1, 409), (2, 200)])
 @pytest.mark.virtual_time
-async def test_scaling_up_from_zero_warns_about_a_single_writer(world, process, replicas, order, warns):
-    await start(world, shop(1, replicas, process, update_order=order))
+async def test_configured_count_decides_after_scaling_to_zero(world, process, replicas, status):
+    await start(world, shop(1, replicas, process, update_order="stop-first"))
     await scale(world, process, 0)
-    assert "notes" not in await scale(world, process, 1)
-    await scale(world, process, 0)
-    assert ("notes" in await scale(world, process, 2)) == warns
+
+    path = f"/lb/services/shop/processes/{process}/scale"
+    assert (await world.admin_request("POST", path, {"replicas": 2}))[0] == status
+    await scale(world, process, 1)
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "warnings"),
+    "text",
     [
-        (single(), shop(1, 2, update_order="stop-first"), 1),
-        (single(1, "worker"), shop(1, 2, "worker", update_order="stop-first"), 1),
-        (single(), single(target_concurrency=5), 1),
-        (single(target_concurrency=5, max_replicas=1), single(target_concurrency=5), 1),
-        (shop(1, 1, target_concurrency=5), single(target_concurrency=5), 1),
-        (service_table("blog"), single(target_concurrency=5), 1),
-        (single(), single(2), 0),
-        (single(), shop(2, 2), 0),
-        (single(), shop(2, 2) + process_table("worker", update_order="stop-first"), 0),
-        (single(), single(target_concurrency=5, max_replicas=1), 0),
-        (single(target_concurrency=5), single(2, target_concurrency=9), 0),
-        (shop(1, 2, update_order="stop-first"), shop(1, 3, update_order="stop-first"), 0),
-        (single(), single() + process_table("worker", replicas=2), 0),
+        shop(1, 1),
+        shop(1, 2, update_order="stop-first"),
+        single(volume=[]),
+        single(volume="data:/data:ro"),
+        single(volume="/var/run/docker.sock:/var/run/docker.sock"),
     ],
-    ids=lambda value: "" if isinstance(value, str) else None,
+    ids=["default order", "several", "no data", "read-only", "socket"],
 )
 @pytest.mark.virtual_time
-async def test_edit_that_brings_a_second_writer_warns(world, before, after, warnings):
-    await start(world, before)
-    notes = (await world.apply(after, "?check=true"))["plan"]["notes"]
-    assert sum(note["code"] == "shares_data" for note in notes) == warnings
+async def test_any_other_service_scales(world, text):
+    await start(world, text)
+    await scale(world, "web", 3)
+    assert running(world) == {("web", 1): 3}
 
 
-@pytest.mark.parametrize("after", [single(target_concurrency=5), shop(1, 2, update_order="stop-first")])
+@PROCESSES
+@pytest.mark.parametrize("way", ["apply", "SIGHUP", "start"])
 @pytest.mark.virtual_time
-async def test_remedy_for_a_second_writer_suits_yaml_too(world, after):
-    await start(world, single())
-    notes = (await world.apply(after, "?check=true"))["plan"]["notes"]
-    (message,) = (note["message"] for note in notes if note["code"] == "shares_data")
-    assert message.endswith("replicas to 1")
+async def test_higher_count_needs_another_order(world, process, way):
+    await start(world, single(1, process))
+    text = shop(1, 2, process, update_order="stop-first")
+
+    if way == "apply":
+        status, message = await world.admin_request("PUT", "/lb/services", tomllib.loads(text))
+        assert status == 409
+    else:
+        world.file.write_text(text)
+        if way == "start":
+            await world.restart("kill")
+        else:
+            world.lb.signal(signal.SIGHUP)
+        await advance_time(5)
+        message = await world.get_config_errors()
+    assert "a second one could overwrite its data in /data" in message
+    assert running(world)[process, 1] == 1
+
+    await deploy(world, shop(1, 2, process, update_order="start-first"))
+    assert running(world)[process, 2] == 2
 
 
 @pytest.mark.parametrize(
-    ("minimum", "advice", "edit"),
+    ("options", "advice"),
     [
-        (1, "set max-replicas to 1", {"target_concurrency": 5, "max_replicas": 1}),
-        (2, "remove target-concurrency and min-replicas", {}),
+        ({}, "set max-replicas to 1"),
+        ({"min_replicas": 0}, "set max-replicas to 1"),
+        ({"min_replicas": 2}, "update-order"),
     ],
 )
 @pytest.mark.virtual_time
-async def test_advice_leaves_an_autoscaled_service_one_writer(world, minimum, advice, edit):
+async def test_autoscaling_is_refused_unless_its_limit_is_one(world, options, advice):
     await start(world, single())
-    result = await world.apply(single(target_concurrency=5, min_replicas=minimum))
-    await world.settle()
-    assert any(advice in note["message"] for note in result["plan"]["notes"])
+    table = tomllib.loads(single(target_concurrency=5, **options))
+    status, message = await world.admin_request("PUT", "/lb/services", table)
+    assert status in (400, 409)
+    assert advice in message
 
-    await deploy(world, single(**edit))
-    assert world.running_images() == {"shop": ["shop:1"]}
+    await deploy(world, single(target_concurrency=5, max_replicas=1))
     assert not await world.get_config_errors()
+
+
+@pytest.mark.parametrize(("version", "scales"), [(1, False), (2, True)])
+@pytest.mark.virtual_time
+async def test_autoscaler_adds_no_replica_after_a_rollback_to_a_single_writer(world, version, scales):
+    await start(world, single())
+    await deploy(world, shop(2, 1, target_concurrency=1))
+    if version == 1:
+        await roll_back(world)
+
+    await asyncio.gather(*(world.request("shop", seconds=10) for _ in range(6)))
+    assert (running(world)["web", version] > 1) == scales
