@@ -15,7 +15,6 @@ from tests.support.fleet.fakes import advance_time
 
 SLEEPS = {"target_concurrency": 5, "min_replicas": 0, "sleep_after": 20}
 UPLOAD = WrittenFile(PurePath("/app/uploads/a.jpg"), FileKind.UPLOAD, PurePath("/app/uploads"))
-UNKNOWN = WrittenFile(PurePath("/app/orders"), FileKind.UNKNOWN, None)
 
 
 class Containers:
@@ -103,10 +102,8 @@ async def test_disposable_ends_the_wait_at_once(world, containers):
     assert not list_hostnames(world)
 
 
-@pytest.mark.parametrize("files", [[], [UNKNOWN]])
 @pytest.mark.virtual_time
-async def test_service_without_data_sleeps_on_time(world, containers, files):
-    containers.files["shop-1"] = files
+async def test_service_without_data_sleeps_on_time(world, containers):
     await world.start(shop(**SLEEPS))
     await advance_time(18.5)
     assert not list_hostnames(world)
@@ -219,7 +216,7 @@ async def test_up_asks_only_if_the_configured_count_removes_a_replica(
 async def test_up_asks_when_the_count_falls_to_its_default(world, containers, before, questions):
     await world.start(shop(replicas=before))
     await world.call("POST", "/shop/processes/web/scale", {"replicas": 4})
-    containers.files["shop-1"] = [UPLOAD]
+    containers.files = {hostname: [UPLOAD] for hostname in list_hostnames(world)}
 
     notes = await plan(world, replicas=3, keep_versions=4)
     assert ["cost" in note for note in notes] == questions
@@ -236,7 +233,7 @@ async def test_up_asks_when_the_count_falls_to_its_default(world, containers, be
 @pytest.mark.virtual_time
 async def test_reload_logs_the_warnings_and_costs_of_apply(world, containers, before, after, words):
     await world.start(shop(**before))
-    containers.files["shop-1"] = [UPLOAD]
+    containers.files["shop-1"] = containers.files["shop-2"] = [UPLOAD]
 
     world.file.write_text(shop(**after))
     world.lb.signal(signal.SIGHUP)

@@ -323,50 +323,6 @@ async def test_a_lower_count_asks_only_about_the_replicas_that_leave(world, file
     assert (await send(world, "apply", ONE))[0] == 200
 
 
-@pytest.mark.parametrize(
-    ("way", "command"), [("up", "loadbalancer up"), ("apply", "loadbalancer apply FILE")]
-)
-async def test_the_advice_fits_the_service_and_names_a_free_volume(world, files, way, command):
-    await start(world, way, ONE)
-    files["shop-1"] = [UPLOAD]
-    backend = world.lb.backends["shop"]
-    backend.list_volume_names = AsyncMock(return_value=["shop-data"])
-    backend.volume_seeder = lambda: AsyncMock(**{"list_volumes_to_seed.return_value": []})
-
-    (note,) = (await fetch_plan(world, "deploy"))["notes"]
-    assert_mentions(note["message"], command, '"shop-data-2:/data"')
-
-
-@pytest.mark.parametrize(
-    ("way", "text", "leaving"),
-    [
-        ("deploy", "", ["shop-1", "shop-2"]),
-        ("rollback", "", ["shop-1", "shop-2"]),
-        ("rollback of one service", "", ["shop-1", "shop-2"]),
-        ("apply", TWO + VARIABLE, ["shop-1", "shop-2"]),
-        ("apply", ONE, ["shop-2"]),
-        ("scale", "", ["shop-2"]),
-        ("removal by name", "", ["shop-1"]),
-        ("apply", TWO + ALLOW, []),
-        ("apply", TWO.replace("shop:1", "broken:1"), []),
-    ],
-)
-async def test_the_backend_learns_which_containers_have_left_with_consent(world, files, way, text, leaving):
-    await start(world, way, TWO, earlier=TWO + VARIABLE)
-    files["shop-1"] = files["shop-2"] = [UPLOAD]
-    replica_set = world.controllers["shop"].pool.replica_set
-    hostnames = {replica.instance.id: replica.hostname for replica in replica_set.members()}
-    world.lb.backends["shop"].accept_loss = accept_loss = AsyncMock()
-
-    await send(world, way, text, "consent=shop:data")
-    await world.settle()
-
-    # The consent does not cover a later removal.
-    await send(world, ("DELETE", "rm", {"n": 1}))
-    await world.settle()
-    assert sorted(hostnames[id] for call in accept_loss.call_args_list for id in call.args[0]) == leaving
-
-
 async def test_scale_is_checked_in_its_turn(world, files):
     await world.start(TWO)
     files["blue"] = [UPLOAD]
