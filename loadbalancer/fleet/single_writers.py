@@ -28,8 +28,11 @@ def list_exclusive_data(replica_set: ReplicaSet, process: str) -> list[str]:
     else:
         count = worker.replicas if (worker := spec.get_process(process)) else 1
 
-    if count > 1 or not demands_stop_first(spec, process, options.start_first):
+    if count > 1 or process not in spec.process_types:
         return []
+    if not demands_stop_first(spec, process, options.start_first):
+        return []
+
     instances = [instance for replica in members for instance in replica.instances]
     return list_declared_data(spec.for_process(process), options.persistent_paths, instances)
 

@@ -119,13 +119,14 @@ def test_status_names_the_container_to_copy_from(project: UserProject) -> None:
     assert f"{container} has written data" in project.loadbalancer("status")
 
 
-def test_autoscaling_warns_of_a_second_writer_in_a_dry_run_too(project: UserProject) -> None:
+def test_a_second_writer_is_refused_in_a_dry_run_too(project: UserProject) -> None:
     project.write("compose.yaml", COMPOSE_FILE + "    volumes: [data:/data]\nvolumes: {data: }\n")
     project.loadbalancer("up")
 
     project.write("compose.override.yaml", "x-loadbalancer: {target-concurrency: 5}")
-    assert project.loadbalancer("up", "--dry-run").count("web replicas at once") == 1
-    assert project.loadbalancer("up").count("web replicas at once") == 1
+    assert "set max-replicas to 1" in project.loadbalancer("up", "--dry-run", status=1)
+    assert "set max-replicas to 1" in project.loadbalancer("up", status=1)
+    assert "update-order" in project.loadbalancer("scale", "2", status=1)
 
 
 def test_the_advised_volume_is_a_valid_edit_that_a_dry_run_cannot_compare(project: UserProject) -> None:
@@ -145,12 +146,11 @@ def test_the_advised_volume_is_a_valid_edit_that_a_dry_run_cannot_compare(projec
     assert "does not compare" not in project.loadbalancer("up", "--yes")
 
 
-def test_a_dry_run_refuses_a_limit_below_the_count(project: UserProject) -> None:
+def test_a_lower_limit_lowers_the_count(project: UserProject) -> None:
     project.write("compose.yaml", COMPOSE_FILE)
     project.loadbalancer("up")
     project.loadbalancer("scale", "2")
 
     project.write("compose.override.yaml", "x-loadbalancer: {max-replicas: 1}")
-    assert "scale 1" in project.loadbalancer("up", "--dry-run", status=1)
-    project.loadbalancer("scale", "1")
     project.loadbalancer("up")
+    assert len(project.list_replicas("ledger")) == 1

@@ -119,7 +119,7 @@ def test_advised_volume_keeps_the_rows_through_a_failure_and_a_rollback(notes: N
 
     result = notes.run("rollback")
     assert_succeeds(result)
-    assert result.stderr.count("warning") == result.stderr.count("update-order")  # Only about two writers.
+    assert "warning" not in result.stderr
     assert notes.add("4") == ["1", "2", "3", "4"]
 
     # The first version mounts the volume without naming it, and its successors must not lose it unasked.

@@ -142,10 +142,6 @@ def test_interrupted_move_says_whether_the_services_start_again(shop, tmp_path):
 
 @pytest.mark.wording
 def test_commands_explain_their_side_effects(shop):
-    keys = 'persist = "data/"\nmax-memory-restart = "500M"\n'
-    assert "visitors will wait" in shop.up(keys)
-    assert "visitors will wait" not in shop.up(keys + 'update-order = "start-first"')
-
     shop.run("scale", "quick=0")
     assert "0 replicas" in shop.run("restart", "quick")
 

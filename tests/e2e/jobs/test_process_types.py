@@ -75,14 +75,11 @@ def test_application_is_scaled_deployed_and_rolled_back(tmp_path: Path) -> None:
         assert list_replicas() == [(name, "up", "2") for name in workers]
 
 
-def test_scale_warns_when_it_multiplies_a_single_writer() -> None:
-    with LoadBalancer(
-        "--command", replica_command("plain"), "--update-order", "stop-first", replicas=1
-    ) as lb:
-        url = ("--url", f"http://127.0.0.1:{lb.port}")
-        for argument in ("2", "default.web=2"):
-            multiplied = loadbalancer("scale", argument, *url)
-            assert multiplied.returncode == 0
-            assert "scale default.web=1" in multiplied.stderr
-
-            assert loadbalancer("scale", "default.web=1", *url).returncode == 0
+def test_scale_and_add_refuse_a_second_writer(tmp_path: Path) -> None:
+    options = ("--folder", str(tmp_path), "--persist", "data/", "--update-order", "stop-first")
+    with LoadBalancer("--command", replica_command("plain"), *options, replicas=1) as lb:
+        for command in (("scale", "2"), ("add", "1")):
+            refused = loadbalancer(*command, "--url", f"http://127.0.0.1:{lb.port}")
+            assert refused.error_code is ErrorCode.SINGLE_WRITER
+            assert "update-order" in refused.stderr
+        assert len(lb.members()) == 1

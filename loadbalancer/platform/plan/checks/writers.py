@@ -12,6 +12,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.service_spec import WEB, ServiceVersion, get_spec
+from loadbalancer.config.values.mounts import list_data_mounts, list_writable_targets
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.model.update_order import demands_stop_first, list_declared_data
@@ -40,7 +41,9 @@ def check_edit(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
         if counts.get(process, 1) <= 1 or process not in edit.spec.process_types:
             continue
 
-        paths = list_declared_data(edit.spec.for_process(process), options.persist, ())
+        # Several replicas need `stop-first` to pass their anonymous volumes on, and do not share those.
+        mounts = list_data_mounts(edit.spec.for_process(process).all_volumes)
+        paths = [*options.persist, *list_writable_targets(mounts)]
         if paths and demands_stop_first(edit.spec, process, options.start_first_types):
             raise make_second_writer_error(process, paths, f"{edit.name}: ")
     return ()

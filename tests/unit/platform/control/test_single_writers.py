@@ -265,3 +265,17 @@ async def test_autoscaler_adds_no_replica_after_a_rollback_to_a_single_writer(wo
 
     await asyncio.gather(*(world.request("shop", seconds=10) for _ in range(6)))
     assert (running(world)["web", version] > 1) == scales
+
+
+@pytest.mark.virtual_time
+async def test_replicas_with_only_anonymous_volumes_may_keep_stop_first(world):
+    await start(world, single(volume="/data"))
+    await deploy(world, shop(1, 2, volume="/data", update_order="stop-first"))
+    assert running(world) == {("web", 1): 2}
+
+
+@pytest.mark.virtual_time
+async def test_mistyped_process_type_is_no_single_writer(world):
+    await start(world, single())
+    await world.admin_request("POST", "/lb/services/shop/processes/nosuch/scale", {"replicas": 2})
+    assert world.last_error_code is ErrorCode.UNKNOWN_PROCESS_TYPE
