@@ -4,6 +4,7 @@ The modules, in reading order:
 
 - `sources`: merges and validates the options from all sources.
 - `combination_checks`: checks options against each other, and against the backend.
+- `value_limits`: refuses a value that is too long.
 - `value_notices`: finds valid values that do not mean what they seem to.
 - `variable_notices`: finds `LB_` variables that have no effect.
 - `last_good`: falls back to the last good configuration if the file is invalid at startup.
