@@ -38,6 +38,10 @@ class Trigger(Enum):
     def edits_configuration(self) -> bool:
         return self not in (Trigger.DEPLOY, Trigger.ROLLBACK, Trigger.SCALE, Trigger.RESTART)
 
+    @property
+    def reads_file(self) -> bool:
+        return self.edits_configuration and self is not Trigger.DOWN
+
 
 class Target(NamedTuple):
     """Where `deploy` or `rollback` takes a service.

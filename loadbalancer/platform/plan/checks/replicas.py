@@ -21,7 +21,7 @@ def check_written_files(plan: ChangePlan) -> Iterator[Finding]:
         is_sample = service is not None and service.spec is not None and runs_only_sample_code(service.spec)
 
         for finding in check_containers(*inspected):
-            if finding.cost and not plan.request.specs:
+            if finding.cost and not plan.request.trigger.reads_file:
                 finding = replace(finding, remedies=[*finding.remedies, _DEPLOY_FIRST])
             yield replace(finding, cost=None) if is_sample else finding
 
