@@ -19,6 +19,7 @@ from loadbalancer.backends.docker.client import (
     remove_container,
 )
 from loadbalancer.backends.docker.containers.config import LABEL_FLEET
+from loadbalancer.backends.docker.containers.names import KEPT_MARKER, has_marker
 from loadbalancer.backends.docker.images.pulled import PULLED_REPOSITORY
 from loadbalancer.backends.docker.images.resolver import RETAINED_REPOSITORY, get_tags, untag_image
 from loadbalancer.backends.docker.state.copy import STATE_COPY_FOLDER
@@ -135,7 +136,10 @@ def make_container_part(docker: Docker, container_id: str, name: str, grace: flo
         await container.stop(t=math.ceil(grace))
         await remove_container(docker, container_id, keep_volumes=True)  # They may hold data.
 
-    return make_engine_part(f"container {name.removeprefix('/')}", remove, grace + CALL_TIMEOUT_SECONDS)
+    description = f"container {name.removeprefix('/')}"
+    if has_marker(name, container_id, KEPT_MARKER):
+        description += ", with the data that it has outside its volumes"
+    return make_engine_part(description, remove, grace + CALL_TIMEOUT_SECONDS)
 
 
 async def _list_containers(docker: Docker, fleet: str, grace: float) -> list[FleetPart]:

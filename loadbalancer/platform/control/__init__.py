@@ -5,6 +5,7 @@ The modules, in reading order:
 - `control`: the commands that the admin routes call.
 - `config_commands`: carries out `apply`, `up` and `down`.
 - `rollback_commands`: carries out `rollback`.
+- `forgetting`: carries out `forget`.
 - `planner`: collects what a plan and its checks need to know, for every way to change a service.
 - `data_facts`: looks at a service's folders and volumes.
 - `container_facts`: looks into the containers that a command would remove.

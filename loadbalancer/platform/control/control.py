@@ -2,25 +2,32 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from typing import Any, TypeVar
 
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.services import ServiceSettings
-from loadbalancer.errors import LoadBalancerError, ShuttingDownError
+from loadbalancer.errors import BackendError, LoadBalancerError, ShuttingDownError
 from loadbalancer.fleet.model.backend import FullBackend
+from loadbalancer.fleet.model.container_data import KeptContainer
 from loadbalancer.platform.control.config_commands import ConfigCommands
 from loadbalancer.platform.control.ended_work import EndedWorkLog
+from loadbalancer.platform.control.forgetting import ForgetCommand
 from loadbalancer.platform.control.planner import Planner
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.rollback_commands import RollbackCommands
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.control.state_upgrade import StateUpgrade
 from loadbalancer.platform.state.config_file import find_config_file
-from loadbalancer.platform.state.service_list import DesiredServiceList
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry
 from loadbalancer.platform.status.summary import StatusProblem
 from loadbalancer.util.tasks import BackgroundTasks, get_task_result
 
 T = TypeVar("T")
+
+KEPT_DATA_TIMEOUT_SECONDS = 2.0
+"""`status` must still respond if the engine hangs."""
 
 
 class Control:
@@ -46,10 +53,12 @@ class Control:
         self.context = context
         self.manager = manager
         self.upgrade = upgrade
+        self._make_backend = make_backend
         self.controllers = manager.controllers
         self.planner = Planner(context, manager, make_backend)
         self.config = ConfigCommands(context, manager, find_platform, self.planner)
         self.rollbacks = RollbackCommands(manager, self.config, self.planner, context.shutdown)
+        self.forgetting = ForgetCommand(manager, self._make_closed_backend)
         self.ended_work = EndedWorkLog(self.controllers)
         self.tasks = BackgroundTasks(LoadBalancerError)
         """The commands in progress. They are cancelled when the term ends."""
@@ -71,6 +80,17 @@ class Control:
 
     def find_config_file(self) -> str:
         return find_config_file(self.desired, self.context.configuration.file)
+
+    def _make_closed_backend(self, service: str) -> FullBackend:
+        return self._make_backend(ServiceEntry(name=service).build_settings(self.context.settings))
+
+    async def list_kept_data(self) -> list[KeptContainer]:
+        """Return the stopped containers with data, or none if the engine fails, which `status` reports."""
+        if self.context.settings.effective_backend() == "docker":
+            with suppress(BackendError, TimeoutError):
+                async with asyncio.timeout(KEPT_DATA_TIMEOUT_SECONDS):
+                    return await self._make_closed_backend(DEFAULT_SERVICE).list_kept_data()
+        return []
 
     async def run(self, command: Coroutine[Any, Any, T]) -> T:
         """Run a command in a task of its own, so that a client that disconnects does not cancel it.

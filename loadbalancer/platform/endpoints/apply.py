@@ -18,6 +18,7 @@ from loadbalancer.api.plan import (
 )
 from loadbalancer.platform.control.config_commands import ApplyQuery
 from loadbalancer.platform.control.control import Control
+from loadbalancer.platform.endpoints.consent import PlanQuery, read_query, respond_with_plan
 from loadbalancer.platform.endpoints.context import current_controller
 
 ChangeResponse = make_response_type(
@@ -54,12 +55,17 @@ def add_apply_endpoints(app: Quart, control: Control) -> None:
         return success_response(await control.run(control.config.apply(table, query)))
 
     @app.delete("/lb/retired/<name>")
+    @document_querystring(PlanQuery)
     @document_response(MessageResponse)
     @document_errors(403, 409)
     async def forget_service(name: str) -> Response:
-        """Delete the saved versions of a removed service."""
+        """Delete the saved versions of a removed service, and the data outside its volumes."""
+        query = read_query(PlanQuery)
+        if query.check:
+            return respond_with_plan(await control.forgetting.plan(name))
+
         message = f"deleted the saved versions of {name}"
-        if archive := await control.run(control.manager.forget(name)):
+        if archive := await control.run(control.forgetting.run(name, query.consent)):
             message += f", and moved its persistent data to {archive}; a new {name} starts without that data"
         await control.run(control.upgrade.forget(name))
         return success_response(message)

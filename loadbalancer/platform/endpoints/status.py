@@ -52,6 +52,7 @@ from loadbalancer.platform.state.rollback import list_unconfirmed_controls
 from loadbalancer.platform.status.cron_problems import list_cron_problems
 from loadbalancer.platform.status.diagnosis import Diagnosis, ServiceStatus
 from loadbalancer.platform.status.failing_replicas import find_failing_warning
+from loadbalancer.platform.status.kept_data import describe_kept_data
 from loadbalancer.platform.status.problems import (
     ServiceConfigProblem,
     describe_config_warning,
@@ -150,6 +151,7 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
     Args:
         clicked: The playground's faults, if the problems that they cause should be left out.
     """
+    kept_data = await control.list_kept_data()
     name, file = get_current_service_name(), control.find_config_file()
     controllers = list(control.controllers.values())
     certificates = control.context.certificates.list_states()
@@ -170,6 +172,7 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
 
     warnings = [describe_config_warning(warning) for warning in config_warnings if not warning.is_note]
     warnings += _find_server_warnings(control)
+    warnings += describe_kept_data(kept_data, control.controllers)
     for open_name, leaks in group_leaks(AccessMap(list_serving(control.controllers))).items():
         warnings += describe_unsafe_settings(open_name, describe_stored_leaks(leaks, file))
     for controller, row in zip(controllers, rows, strict=True):

@@ -8,6 +8,7 @@ The modules, in reading order:
 - `summary`: the summary of a service, and the type of a problem.
 - `problems`: lists the problems of all services, with suggested fixes.
 - `cron_problems`: describes the problems of cron jobs. No I/O.
+- `kept_data`: names the stopped containers that have data.
 - `unanswered_warning`: warns if all replicas leave requests unanswered.
 - `failing_replicas`: warns of replicas that fail most requests, but stay in rotation.
 - `crash_suspects`: names the requests that were in flight at several crashes.

@@ -23,12 +23,23 @@ FORMER_MARKER = "-former-"
 STOPPED_MARKER = "-stopped-"
 """The name suffix of a container that starts again with the next load balancer."""
 
+LEFT_MARKER = "-left-"
+"""The name suffix of a stopped container that has left its replica, until its files have been inspected."""
+
 KEPT_MARKER = "-kept-"
-"""The name suffix of a stopped container that has left its replica. See `kept_containers`."""
+"""The name suffix of such a container if it has data. See `kept_containers`."""
+
+OLD_MARKER = "-old-"
+"""The name suffix of such a container if it has no data, or if the loss of its data had consent."""
+
+
+def has_marker(name: str, container_id: str, *markers: str) -> bool:
+    return name.endswith(tuple(marker + container_id[:12] for marker in markers))
 
 
 def is_kept(details: ContainerDetails) -> bool:
-    return details["Name"].endswith(KEPT_MARKER + details["Id"][:12])
+    """Return whether a container has left its replica, with or without data."""
+    return has_marker(details["Name"], details["Id"], LEFT_MARKER, KEPT_MARKER, OLD_MARKER)
 
 
 async def mark_container(docker: Docker, details: ContainerDetails, marker: str) -> ContainerDetails:

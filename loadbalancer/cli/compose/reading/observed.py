@@ -19,7 +19,7 @@ from loadbalancer.backends.docker.containers.config import (
     get_container_env,
     get_labels,
 )
-from loadbalancer.backends.docker.containers.names import is_kept
+from loadbalancer.backends.docker.containers.names import KEPT_MARKER, OLD_MARKER, has_marker, is_kept
 from loadbalancer.backends.docker.state import store as state_store
 from loadbalancer.backends.docker.state.copy import STATE_COPY_FOLDER
 from loadbalancer.cli.client.containers import PENDING_SUFFIX, SERVICE_LABEL, read_state_file, run_docker
@@ -134,8 +134,8 @@ def observe_project(project: ComposeProject) -> ObservedProject:
 
 
 def observe_replicas(load_balancer: str, timeout: float) -> list[Container]:
-    """Return the replicas of the load balancer in a container, without reading the Compose files. The result
-    is empty unless `up` has created that container.
+    """Return the replicas of the load balancer in a container, and the containers that it keeps for their
+    data, without reading the Compose files. The result is empty unless `up` has created that container.
     """
     (own,) = json.loads(run_docker("container", "inspect", "--", load_balancer, timeout=timeout))
     fleet = get_container_env(own).get("LB_FLEET")
@@ -144,8 +144,12 @@ def observe_replicas(load_balancer: str, timeout: float) -> list[Container]:
     rows = _list_objects(("ps", "--all"), "ID", (LABEL_FLEET, LABEL_NUMBER), timeout)
     # Jobs have the number 0.
     ids = [id for id, owner, number in rows if _strip_service(owner) == fleet and number != "0"]
+    kept = _list_objects(("ps", "--all", f"--filter=name={KEPT_MARKER}"), "ID", (LABEL_FLEET,), timeout)
+    ids += [id for id, owner in kept if _strip_service(owner) == fleet and id not in ids]
     replicas = json.loads(run_docker("container", "inspect", *ids, timeout=timeout)) if ids else []
-    return sorted((replica for replica in replicas if not is_kept(replica)), key=get_name)
+    return sorted(
+        (one for one in replicas if not has_marker(one["Name"], one["Id"], OLD_MARKER)), key=get_name
+    )
 
 
 class _Row(NamedTuple):

@@ -1,0 +1,146 @@
+"""Which containers stay after they have left their replicas, and which of them `status` names."""
+
+import asyncio
+from itertools import count
+from pathlib import PurePath
+from types import SimpleNamespace
+
+import pytest
+
+from loadbalancer.artifacts.folders.file_kinds import FileKind
+from loadbalancer.backends.docker.containers.config import build_labels
+from loadbalancer.backends.docker.containers.kept_containers import KeptContainers, list_kept_data
+from loadbalancer.backends.docker.volumes.startup import StartupTracker
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.fleet.model.container_data import ContainerData, WrittenFile
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
+
+VERSION = ServiceVersion(number=1, spec=ServiceSpec(image="shop"), image_id="image")
+
+DATA = ContainerData("", [WrittenFile(PurePath("/app/rows.db"), FileKind.DATABASE, None)])
+NO_DATA = ContainerData("")
+
+
+class Engine(StartupTracker):
+    """Stands in for both aiodocker's client and the inspection of files."""
+
+    def __init__(self):
+        super().__init__()
+        self.containers, self.details, self.data = self, {}, {}
+        self.accepted = {}
+        self.kept = KeptContainers(self, self, tuple, self.accepted, {})
+        self._numbers = count(100)
+
+    def container(self, id):
+        async def show():
+            return dict(self.details[id])
+
+        async def rename(name):
+            self.details[id]["Name"] = f"/{name}"
+
+        async def delete(**_):
+            del self.details[id]
+
+        return SimpleNamespace(show=show, rename=rename, delete=delete)
+
+    async def list(self, **_):
+        rows = [
+            {"Id": id, "Names": [details["Name"]], "Labels": details["Config"]["Labels"]}
+            for id, details in self.details.items()
+        ]
+        return [SimpleNamespace(_container=row) for row in rows]
+
+    async def inspect(self, docker, container_id, *_, **__):
+        return self.data[container_id]
+
+    def add(self, data, hostname="shop-1", fleet="site.shop"):
+        id = str(next(self._numbers))
+        is_job = hostname.startswith("cron-")
+        identity = ReplicaIdentity(f"{hostname}-{id}", 0) if is_job else ReplicaIdentity(hostname, 1)
+        self.data[id] = data
+        self.details[id] = {
+            "Id": id,
+            "Name": f"/{identity.hostname}",
+            "Image": "image",
+            "Created": id,
+            "State": {"FinishedAt": id},
+            "Config": {"Labels": build_labels(identity, VERSION, fleet), "Env": []},
+        }
+        return id
+
+    async def keep(self, id):
+        await self.kept.keep(id)
+        await self.kept.sweeps.join()
+        return id
+
+    async def leave(self, data, hostname="shop-1"):
+        return await self.keep(self.add(data, hostname))
+
+    async def list_named(self):
+        return [container.id for container in await list_kept_data(self, "site")]
+
+
+@pytest.mark.parametrize("data", [DATA, ContainerData("", problem="timed out")])
+async def test_containers_without_data_never_push_out_one_with_data(data):
+    engine = Engine()
+    with_data = await engine.leave(data)
+    others = [await engine.leave(NO_DATA) for _ in range(12)]
+    await engine.leave(NO_DATA, "cron-report")
+
+    assert [*engine.details] == [with_data, *others[-3:]]
+    assert await engine.list_named() == [with_data]
+
+    await engine.kept.release_images(["image"])
+    assert len(engine.details) == 4
+    await engine.kept.release_images(())
+    assert [*engine.details] == [with_data]
+
+
+async def test_each_cron_job_keeps_its_last_ten_runs_with_data():
+    engine = Engine()
+    rare = await engine.leave(DATA, "cron-dump")
+    runs = [await engine.leave(DATA, "cron-report") for _ in range(12)]
+    assert await engine.list_named() == [rare, *runs[-10:]]
+
+    del engine.details[runs.pop()]
+    runs.append(await engine.leave(DATA, "cron-report"))
+    assert await engine.list_named() == [rare, *runs[-10:]]
+
+
+@pytest.mark.parametrize("has_served_again", [False, True])
+async def test_consent_ends_when_the_container_serves_again(has_served_again):
+    engine = Engine()
+    id = engine.add(DATA)
+    now = engine.accepted[id] = asyncio.get_running_loop().time()
+    instance = Instance(ReplicaIdentity("shop-1", 1), VERSION, id=id)
+    instance.start_serving(now + (1 if has_served_again else -1))
+
+    engine.kept.record_stop(instance)
+    await engine.keep(id)
+    assert await engine.list_named() == [id] * has_served_again
+
+
+async def test_only_a_container_with_data_is_reused_and_its_consent_ends():
+    engine = Engine()
+    await engine.leave(NO_DATA, "shop-2")
+    id = await engine.leave(DATA)
+    engine.accepted[id] = 0
+    await engine.leave(NO_DATA)
+    assert await engine.list_named() == []
+
+    (identity,) = engine.kept.list_reusable(VERSION)
+    assert (await engine.kept.claim(Instance(identity, VERSION)))["Id"] == id
+    await engine.keep(id)
+    assert await engine.list_named() == [id]
+
+
+async def test_next_load_balancer_inspects_a_container_that_has_just_left():
+    engine = Engine()
+    for fleet in ("site.shop", "site-2.shop"):
+        id = engine.add(DATA, fleet=fleet)
+        engine.details[id]["Name"] = f"/shop-1-left-{id}"
+        engine.kept.adopt(dict(engine.details[id]))
+
+    await engine.kept.sweeps.join()
+    assert [container.service for container in await list_kept_data(engine, "site")] == ["shop"]
