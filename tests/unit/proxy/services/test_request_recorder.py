@@ -13,6 +13,7 @@ from loadbalancer.telemetry.request_record import RequestRecord
 from loadbalancer.telemetry.spans import SpanBuilder
 from tests.support.proxy.rig import CLIENT, ProxyRig, proxy_rig
 
+OTLP = "http://collector:4318"
 REQUEST = (
     b"POST /a?b=1 HTTP/1.1\r\nHost: shop.example\r\nUser-Agent: tests\r\nReferer: http://x/\r\n"
     b"traceparent: 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01\r\n"
@@ -46,7 +47,7 @@ def stable_fields(record: RequestRecord) -> dict[str, object]:
     "answer", [[RESPONSE], [RESPONSE[:30], RESPONSE[30:]], [RESPONSE[:-3], RESPONSE[-3:]], [CHUNKED_RESPONSE]]
 )
 async def test_record_is_independent_of_packet_splits(answer: list[bytes]) -> None:
-    async with proxy_rig() as proxy:
+    async with proxy_rig(otlp=OTLP) as proxy:
         kept = capture_records(proxy)
         for parts in ([REQUEST], [REQUEST[:20], REQUEST[20:]]):
             replica, client = proxy.add_idle_connection(), proxy.connect_client()
@@ -65,7 +66,7 @@ async def test_record_is_independent_of_packet_splits(answer: list[bytes]) -> No
 
 @pytest.mark.parametrize("parts", [[GET], [GET[:9], GET[9:]]], ids=["whole", "parted"])
 async def test_every_attempt_is_recorded(parts: list[bytes]) -> None:
-    async with proxy_rig(2) as proxy:
+    async with proxy_rig(2, otlp=OTLP) as proxy:
         kept = capture_records(proxy)
         replica, client = proxy.add_idle_connection(), proxy.connect_client()
         proxy.upstreams[1].acquire()  # so that the first replica is not full
@@ -93,7 +94,7 @@ async def test_every_attempt_is_recorded(parts: list[bytes]) -> None:
 
 @pytest.mark.parametrize(("prefix", "asked"), [(None, "/api/a?b=1"), (StripPrefix("/api"), "/a?b=1")])
 async def test_attempt_span_has_upstream_url(prefix: StripPrefix | None, asked: str) -> None:
-    async with proxy_rig() as proxy:
+    async with proxy_rig(otlp=OTLP) as proxy:
         kept = capture_records(proxy)
         proxy.server.router = Router([(ServiceRoute(), replace(proxy.service, strip_prefix=prefix))])
         replica, client = proxy.add_idle_connection(), proxy.connect_client()
