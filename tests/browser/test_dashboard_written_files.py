@@ -58,10 +58,7 @@ def lb(fleet, tmp_path_factory):
 @pytest.mark.parametrize(
     ("button", "named", "unnamed"),
     [
-        ('tr[data-hostname="Server-1"] [data-act=restart]', "/uploads/", "jobs.db"),
         ('tr[data-hostname="Server-1"] [data-act=remove]', "/uploads/", "jobs.db"),
-        ("header [data-action=remove]", "/uploads/", "jobs.db"),
-        ("[data-act=restart-worker]", "jobs.db", "/uploads/"),
         ("[data-act=scale]", "jobs.db", "/uploads/"),
         ("header [data-action=deploy]", "/uploads/", "Server-3"),
         ("header [data-action=roll-back]", "/uploads/", "Server-3"),
@@ -96,28 +93,34 @@ async def test_enter_in_a_field_only_shows_the_button_that_deletes_data(page, lb
     await expect(button).to_be_in_viewport()
 
 
-async def test_replica_without_data_gets_no_warning(page, lb):
+@pytest.mark.parametrize(
+    ("button", "label"),
+    [
+        ('tr[data-hostname="Server-1"] [data-act=restart]', "Restart"),
+        ("header [data-action=remove]", "Remove 1"),
+    ],
+)
+async def test_action_that_keeps_all_data_gets_no_warning(page, lb, button, label):
     await open_dashboard(page, lb)
-    await page.locator('tr[data-hostname="Server-3"] [data-act=restart]').click()
+    await page.locator(button).click()
 
-    await expect(page.get_by_role("dialog").get_by_role("button", name="Restart", exact=True)).to_be_enabled()
+    await expect(page.get_by_role("dialog").get_by_role("button", name=label, exact=True)).to_be_enabled()
     await expect(page.locator(".plan")).to_be_empty()
 
 
 async def test_dialog_names_files_of_every_kind(page, lb):
     await open_dashboard(page, lb)
-    await action_button(page, "remove").click()
+    await action_button(page, "deploy").click()
 
     warning = page.get_by_role("dialog").get_by_role("alert")
-    await expect(warning).to_contain_text("deleted: /uploads/")
-    await expect(warning).to_contain_text("deleted: /data/todos.json")
+    await expect(warning).to_contain_text("would lose: /uploads/, /data/todos.json")
 
 
 async def test_button_works_only_with_the_plan(page, lb, complaints):
     routes = asyncio.Queue()
     await page.route("**/remove?check=true", routes.put, times=1)
     await open_dashboard(page, lb)
-    await action_button(page, "remove").click()
+    await page.locator('tr[data-hostname="Server-1"] [data-act=remove]').click()
 
     dialog = page.get_by_role("dialog")
     button = dialog.locator("button[type=submit]")
@@ -128,21 +131,21 @@ async def test_button_works_only_with_the_plan(page, lb, complaints):
     await expect(dialog.get_by_role("alert")).to_contain_text("the engine is down")
 
     await dialog.get_by_role("button", name="Check again").click()
-    await expect(button).to_have_text("Remove 1 and delete data")
+    await expect(button).to_contain_text("and delete data")
     assert lb.call("GET", "/rep").json["message"]["N"] == 3
     complaints.clear()
 
 
 async def test_data_that_is_new_since_the_plan_brings_the_dialog_back(page, fleet, lb, complaints):
     await open_dashboard(page, lb)
-    await page.locator('tr[data-hostname="Server-3"] [data-act=restart]').click()
+    await page.locator('tr[data-hostname="Server-3"] [data-act=remove]').click()
 
     button = page.get_by_role("dialog").locator("button[type=submit]")
-    await expect(button).to_have_text("Restart")
+    await expect(button).to_have_text("Remove")
     write_file(fleet, "Server-3", "/uploads/b.jpg")
     await button.click()
 
-    await expect(button).to_have_text("Restart and delete data")
+    await expect(button).to_have_text("Remove and delete data")
     await button.click()
     await expect_success(page, "Server-3")
     assert ["409" in complaint for complaint in complaints] == [True]

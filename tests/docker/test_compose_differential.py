@@ -127,7 +127,7 @@ def degrade(project: ProbeProject) -> None:
 
 
 def roll_back(project: ProbeProject) -> None:
-    project.loadbalancer("rollback")
+    project.loadbalancer("rollback", "--yes")
     project.wait_for_addresses(str(int(project.release) - 1))
 
 
@@ -166,11 +166,16 @@ def compare(plain: ProbeProject, ours: ProbeProject, steps: Sequence[str]) -> No
                 reference = executor.submit(
                     run_step, plain, step, lambda: plain.compose("up", "--detach"), lambda: None
                 )
-                run_step(ours, step, lambda: output.append(ours.loadbalancer(*UP)), lambda: roll_back(ours))
+                run_step(
+                    ours,
+                    step,
+                    lambda: output.append(ours.loadbalancer(*UP, "--yes")),
+                    lambda: roll_back(ours),
+                )
                 reference.result()
         if has_load_balancer(ours) != had_load_balancer:
             assert step in ("run --rm -T cli", "up -d web") or "up" in step.split(", ")
-        announced = re.findall(r"(web|jobs): .* deleted: /files/container/", "".join(output))
+        announced = re.findall(r"(web|jobs): .* would lose: /files/container/", "".join(output))
         for service in () if had_load_balancer else announced:
             # A worker stays, unless it is edited, or a prune has deleted the record of its version.
             is_replaced = service == "web" or "edit" in step.split(", ")
@@ -246,10 +251,10 @@ def test_a_change_of_a_worker_loses_no_data_unannounced(ours: ProbeProject) -> N
     ours.write("compose.override.yaml", "x-loadbalancer: {start-timeout: 99}")
     ours.loadbalancer("up")
     ours.write("compose.override.yaml", "x-loadbalancer: {heartbeat-path: /health}")
-    assert "deleted: /files/container/rows.db" in ours.loadbalancer("up", status=1)
+    assert "would lose: /files/container/rows.db" in ours.loadbalancer("up", status=1)
     (ours.directory / "compose.override.yaml").unlink()
     ours.write("secrets.env", "SECRET=other\n")
-    assert "deleted: /files/container/rows.db" in ours.loadbalancer("up", status=1)
+    assert "would lose: /files/container/rows.db" in ours.loadbalancer("up", status=1)
 
     remedy = "up --detach --no-deps --force-recreate jobs"
     assert remedy in ours.loadbalancer("up", "--worker", "", status=1)
@@ -272,7 +277,7 @@ def test_up_leads_back_to_the_data_of_a_stopped_replica(ours: ProbeProject) -> N
     remedy = f"rm --force {ours.name}-web-1"
     assert remedy in ours.loadbalancer("up", status=1)
     docker(*remedy.split())
-    assert "deleted: /files/container/first" in ours.loadbalancer("up")
+    assert "would lose: /files/container/first" in ours.loadbalancer("up", "--yes")
     assert "web/anonymous/first" in ours.add_files("last")
 
 

@@ -89,24 +89,27 @@ async def _inspect_edit(
 ) -> InspectedContainers:
     config = edit.entry.to_config(edit.spec)
     new = edit.new_spec if edit.replaces_replicas else None
-    limit = None if new else find_autoscaling_limit(desired.config, config)
 
     # When autoscaling ends, a count below `min-replicas` applies although it has not been edited.
     count = config.operation.fixed_replicas
-    is_lowered = count is not None and count < len(desired.members) and count != desired.applied_replicas
-    is_lowered = is_lowered or config.operation.max_replicas < len(desired.members)
+    if count is None or count == desired.applied_replicas:
+        count = config.operation.max_replicas
+    is_lowered = count < len(desired.members)
+
+    limit = None if new else find_autoscaling_limit(desired.config, config)
     if not (new or limit or is_lowered):
         return InspectedContainers(edit.name)
 
+    autoscaled_to = None if is_lowered else limit
     if service is None:
-        return await _inspect_survivors(make_backend(edit.entry), edit.entry, desired, new, limit)
+        return await _inspect_survivors(make_backend(edit.entry), edit.entry, desired, new, autoscaled_to)
 
     replica_set = service.pool.replica_set
     replicas = replica_set.all_replicas if new else replica_set.replicas
-    if not (new or limit) and count is not None:
+    if not (new or limit):
         replicas = sort_for_keeping(replica_set.members())[count:]
     return await inspect_replicas(
-        service, replicas, new, edit.entry.options.disposable, may_seed=True, autoscaled_to=limit
+        service, replicas, new, edit.entry.options.disposable, may_seed=True, autoscaled_to=autoscaled_to
     )
 
 

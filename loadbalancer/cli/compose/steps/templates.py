@@ -121,8 +121,11 @@ def list_scaled_files(
 
     # Autoscaling ignores an edit of `replicas`.
     config = tables.load_config(plan, web, table)
-    limit = find_autoscaling_limit(saved.config, config)
-    is_lowered = config.operation.autoscaling_limits is None and web.web.count < len(saved.members)
+    count = config.operation.max_replicas
+    if config.operation.autoscaling_limits is None:
+        count = min(count, web.web.count)
+    is_lowered = count < len(saved.members)
+    limit = None if is_lowered else find_autoscaling_limit(saved.config, config)
     if not (limit or is_lowered):
         return []
 

@@ -323,6 +323,14 @@ async def test_a_lower_count_asks_only_about_the_replicas_that_leave(world, file
     assert (await send(world, "apply", ONE))[0] == 200
 
 
+async def test_a_limit_that_removes_a_replica_with_data_needs_consent(world, files):
+    await world.start(TWO)
+    files["shop-2"] = [UPLOAD]
+
+    plan = await fetch_plan(world, "apply", SHOP + "target-concurrency = 5\nmax-replicas = 1\n")
+    assert plan["costs"] == ["shop:data"]
+
+
 async def test_scale_is_checked_in_its_turn(world, files):
     await world.start(TWO)
     files["blue"] = [UPLOAD]
