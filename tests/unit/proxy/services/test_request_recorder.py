@@ -47,7 +47,7 @@ def stable_fields(record: RequestRecord) -> dict[str, object]:
     "answer", [[RESPONSE], [RESPONSE[:30], RESPONSE[30:]], [RESPONSE[:-3], RESPONSE[-3:]], [CHUNKED_RESPONSE]]
 )
 async def test_record_is_independent_of_packet_splits(answer: list[bytes]) -> None:
-    async with proxy_rig(otlp=OTLP) as proxy:
+    async with proxy_rig() as proxy:
         kept = capture_records(proxy)
         for parts in ([REQUEST], [REQUEST[:20], REQUEST[20:]]):
             replica, client = proxy.add_idle_connection(), proxy.connect_client()
