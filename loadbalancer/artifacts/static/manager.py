@@ -122,12 +122,25 @@ class StaticFileManager:
         """The key of the version that `prepare` stored last, until a plan lists it."""
         self._latest = ""
         """The key of the version that was stored last. The next one is made from its difference to that."""
+        self._stored: set[str] = set()
+        """The keys of the versions that are known to be stored."""
+        self._errors: dict[str, str] = {}
+        """Why the background task could not store a version, by key."""
         self._changed = asyncio.Event()
         self._task: SupervisedTask | None = None
 
     @cached_property
     def store(self) -> StaticStore:
         return StaticStore(self._cache.root / self._service)
+
+    def find_problem(self) -> str | None:
+        """Return None if the files that should be served are stored. Otherwise, return why their copy has
+        failed, or "" while its first attempt is running.
+        """
+        current = self._plan.current if self._plan else None
+        if current is None or current.key in self._stored:
+            return None
+        return self._errors.get(current.key, "")
 
     async def prepare(self, version: StaticVersion) -> None:
         """Store the files of a version that is about to be served.
@@ -193,6 +206,7 @@ class StaticFileManager:
                         )
                 except LoadBalancerError as error:
                     failed.append(version)
+                    self._errors[version.key] = str(error)
                     log.warning(
                         "cannot copy static files", code=LogCode.STATIC_FILES_UNAVAILABLE, reason=str(error)
                     )
@@ -210,6 +224,8 @@ class StaticFileManager:
             keys = {version.key for version in (*plan.serving, *plan.retained)} if plan else set()
             if self._prepared in keys:
                 self._prepared = ""
+            self._stored &= {*keys, self._prepared}
+            self._errors = {key: error for key, error in self._errors.items() if key in keys}
             try:
                 await run_disk_io(self.store.root, partial(self.store.prune, {*keys, self._prepared}))
             except LoadBalancerError as error:
@@ -226,6 +242,7 @@ class StaticFileManager:
 
         async with self._cache.locks[self._service]:
             if await run_disk_io(store.root, partial(store.has, version.key)):
+                self._stored.add(version.key)
                 return False
 
             await run_disk_io(store.root, store.create)
@@ -240,6 +257,7 @@ class StaticFileManager:
                     await run_disk_io(store.root, store.remove_unused_files)
                 raise
             self._latest = version.key
+            self._stored.add(version.key)
 
         log.info("static files stored", code=LogCode.STATIC_FILES_STORED, files=len(files))
         return True

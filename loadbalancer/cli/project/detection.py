@@ -85,6 +85,8 @@ def _guess_dockerfile(directory: Path, service: str) -> Guess | None:
         else:
             guess.options["release-command"] = migration
 
+    if (directory / "manage.py").is_file():
+        django_rules.add_production_mode(guess, directory, read_source(dockerfile))
     data_rules.add_volumes(guess, directory, image, service)
     return guess
 
@@ -102,6 +104,7 @@ def _guess_folder(directory: Path, host: str | None) -> Guess | None:
             guess.options["release-command"] = migration
 
         if (directory / "manage.py").is_file():
+            django_rules.add_production_mode(guess, directory)
             django_rules.add_settings(guess, directory, host)
         data_rules.add_persistent_paths(guess, directory)
 

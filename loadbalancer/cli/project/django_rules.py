@@ -10,6 +10,34 @@ _COLLECT_STATIC = "python manage.py collectstatic --noinput"
 _STATIC_ROOT = "staticfiles"
 """The directory for the static files of a project whose settings name none."""
 
+_DEVELOPMENT_MODULES = ("dev", "develop", "development", "local", "test", "testing")
+
+
+def add_production_mode(guess: Guess, directory: Path, dockerfile: str = "") -> None:
+    """Select the production settings, and ask the user to turn `DEBUG` off if it may still be on.
+
+    Args:
+        dockerfile: The text of the Dockerfile that is used, if any. It may have made the choice already.
+    """
+    if re.search(r"(?m)^[^#\n]*\bDJANGO_SETTINGS_MODULE\b", dockerfile):
+        return
+
+    if module := _find_production_module(directory):
+        env = guess.options.get("env")
+        guess.options["env"] = {**(env if isinstance(env, dict) else {}), "DJANGO_SETTINGS_MODULE": module}
+        sources = [_read_settings(directory)]
+        if "SECRET_KEY" not in sources[0]:
+            guess.steps.append(
+                f"make {module} read SECRET_KEY from a variable, and set that in an `env-file`"
+            )
+    else:
+        sources = [read_source(file) for file in _list_settings(directory)]
+
+    if any(_find_value(source, "DEBUG") not in ("", "False") for source in sources):
+        guess.steps.append(
+            "make sure that Django's DEBUG is False, because its pages reveal code and settings"
+        )
+
 
 def add_settings(guess: Guess, directory: Path, host: str | None) -> None:
     """Add the keys and steps that the settings demand of a process."""
@@ -41,7 +69,8 @@ def find_uploads(guess: Guess, directory: Path) -> list[str]:
 
 def _add_static_files(guess: Guess, directory: Path, settings: str) -> None:
     manage = read_source(directory / "manage.py")
-    module = re.search(r"""DJANGO_SETTINGS_MODULE["'],\s*["']([\w.]+)""", manage)
+    default = re.search(r"""DJANGO_SETTINGS_MODULE["'],\s*["']([\w.]+)""", manage)
+    module = _find_production_module(directory) or (default and default[1])
 
     if "STATIC_ROOT" in settings:
         static_root = _find_directory(settings, "STATIC_ROOT")
@@ -50,7 +79,7 @@ def _add_static_files(guess: Guess, directory: Path, settings: str) -> None:
         # Django's own template has no STATIC_ROOT, without which `collectstatic` fails. So that `init` need
         # not edit the project, the build adds the setting in a module of its own.
         static_root = _STATIC_ROOT
-        source = f"from {module[1]} import *; STATIC_ROOT = '{static_root}'"
+        source = f"from {module} import *; STATIC_ROOT = '{static_root}'"
         guess.build += [
             f'echo "{source}" > static_settings.py',
             f"{_COLLECT_STATIC} --settings static_settings",
@@ -76,8 +105,21 @@ def _add_static_files(guess: Guess, directory: Path, settings: str) -> None:
         guess.steps.append(f"add this line to lb.toml, with the values of STATIC_URL and STATIC_ROOT: {key}")
 
 
+def _find_production_module(directory: Path) -> str:
+    files = list_files(directory, ("*/settings/production.py",))
+    return ".".join(files[0].relative_to(directory).with_suffix("").parts) if files else ""
+
+
+def _list_settings(directory: Path) -> list[Path]:
+    """Return the files that may apply on a server. The production settings come last, because they win."""
+    files = list_files(directory, ("*/settings.py", "*/settings/*.py"))
+    if _find_production_module(directory):
+        files = [file for file in files if file.stem not in _DEVELOPMENT_MODULES]
+    return sorted(files, key=lambda file: file.stem == "production")
+
+
 def _read_settings(directory: Path) -> str:
-    settings = read_source(*list_files(directory, ("*/settings.py", "*/settings/*.py")))
+    settings = read_source(*_list_settings(directory))
     return re.sub(r"(?m)^\s*#.*", "", settings)
 
 

@@ -98,6 +98,10 @@ class StaticFilePublisher:
             else StaticFileManager(cache, name or DEFAULT_SERVICE, self._copy_from_image)
         )
 
+    def find_problem(self) -> str | None:
+        """See `StaticFileManager.find_problem`."""
+        return self._manager.find_problem() if self._manager else None
+
     async def prepare(self, version: ServiceVersion) -> None:
         """Store the static files of a new version, if it has any. The version must be resolved and built.
 

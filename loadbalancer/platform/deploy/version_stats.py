@@ -117,10 +117,11 @@ class VersionStats:
     def _count_requests(self) -> dict[int | None, RequestOutcomes]:
         totals = {}
         for number, retired in self._retired.items():
-            successes, failures = retired.successes, retired.failures
+            successes, failures, client_errors = retired.successes, retired.failures, retired.client_errors
             for upstream, version in self.versions.items():
                 if version == number:
                     successes += upstream.successes
                     failures += upstream.failures
-            totals[number] = RequestOutcomes(successes, failures)
+                    client_errors += upstream.client_errors
+            totals[number] = RequestOutcomes(successes, failures, client_errors=client_errors)
         return totals

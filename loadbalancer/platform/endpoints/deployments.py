@@ -171,6 +171,8 @@ def _add_evidence(state: DeploymentSchema) -> None:
 
     outcomes, verdict = machine.evidence.new, machine.verdict
     state["evidence"] = {"requests": outcomes.total, "failures": outcomes.failures}
+    if outcomes.client_errors:
+        state["evidence"]["client_errors"] = outcomes.client_errors
     if isinstance(verdict, Wait) and verdict.reason and state["state"] in ("replacing", "baking"):
         state["evidence"]["wait_reason"] = verdict.reason
     if isinstance(verdict, Promote) and verdict.warning and state["state"] == "done":

@@ -140,6 +140,7 @@ class DiagnosisInputs:
         has_web: Whether the service takes requests.
         workers_up: The number of healthy workers.
         has_static_files: Whether the load balancer serves files of the service itself.
+        static_problem: Why those files are missing, "" while they are being copied, or None if they are not.
         is_external: Whether the servers run elsewhere, so that `logs` and `add` do not apply.
         blocker_output: The last output of a failed first deployment, which `blocker` describes.
         failing_healthchecks: The web replicas in rotation that fail the `healthcheck` of a Compose service.
@@ -171,6 +172,7 @@ class DiagnosisInputs:
     has_web: bool = True
     workers_up: int = 0
     has_static_files: bool = False
+    static_problem: str | None = None
     is_external: bool = False
     blocker_output: str = ""
     failing_healthchecks: Sequence[ReplicaProblem] = ()
@@ -195,12 +197,25 @@ class DiagnosisInputs:
 def diagnose(inputs: DiagnosisInputs) -> Diagnosis:
     """Diagnose a service. If it has several problems, the most severe one is reported."""
     diagnosis = _diagnose_processes(inputs)
+    if diagnosis.state in (ServiceStatus.SERVING, ServiceStatus.ASLEEP, ServiceStatus.IMPAIRED):
+        diagnosis = _diagnose_static_files(inputs) or diagnosis
     if diagnosis.state is ServiceStatus.SERVING:
         diagnosis = _diagnose_healthchecks(inputs) or diagnosis
 
     if inputs.failing_healthchecks and len(inputs.failing_healthchecks) >= inputs.up:
         return replace(diagnosis, is_unhealthy=True)
     return diagnosis
+
+
+def _diagnose_static_files(inputs: DiagnosisInputs) -> Diagnosis | None:
+    if inputs.static_problem is None:
+        return None
+    if not inputs.static_problem:
+        return Diagnosis(ServiceStatus.STARTING, "its static files are being copied", "wait a moment")
+
+    state = ServiceStatus.IMPAIRED if inputs.up else ServiceStatus.DOWN
+    problem = f"its static files cannot be copied: {inputs.static_problem}"
+    return Diagnosis(state, problem, "remove the cause, and the copy is retried; or deploy the files again")
 
 
 def _diagnose_healthchecks(inputs: DiagnosisInputs) -> Diagnosis | None:

@@ -289,6 +289,7 @@ class StatusMonitor:
             stopped_process=spec.processes[0].name if is_stopped else "",
             is_external=bool(spec.upstream),
             has_static_files=has_static_files,
+            static_problem=self._service.static_files.find_problem(),
             workers_up=sum(worker.serving_instance is not None for worker in workers),
             failing_healthchecks=_list_failing_healthchecks(
                 replica for replica in members if replica.is_in_rotation

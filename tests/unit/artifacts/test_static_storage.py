@@ -1,5 +1,6 @@
 """Static files share the disk with version folders, and still never change."""
 
+import asyncio
 import errno
 import gzip
 import io
@@ -16,9 +17,10 @@ from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.artifacts.static.manager import StaticCache, StaticFileManager
 from loadbalancer.artifacts.static.store import OWN_CHARSET_MARK, STALE_MARK
 from loadbalancer.errors import BackendError
-from loadbalancer.routing.static_plan import StaticVersion
+from loadbalancer.routing.static_plan import StaticPlan, StaticVersion
 from tests.support.assertions import expect_error
 from tests.support.folders import write_files
+from tests.support.harness import eventually
 from tests.support.static_files import copy_from_disk, make_version, read_files
 
 LARGE = "x" * 1_000_000
@@ -191,3 +193,18 @@ async def test_public_file_is_not_linked_to_a_private_one(tmp_path: Path, folder
     (source / "page").chmod(0o644)
     linked, copied = [folders.root / await folders.copy(source, is_idle=idle) for idle in (True, False)]
     assert (linked / "page").stat().st_mode == (copied / "page").stat().st_mode
+
+
+async def test_files_are_missing_until_a_copy_succeeds(tmp_path, manager):
+    version = StaticVersion("1", (("", "dist"),), folder=str(tmp_path))
+    manager.retain(StaticPlan(str(manager.store.root), version))
+    assert manager.find_problem() == ""
+
+    await asyncio.to_thread(eventually, manager.find_problem, "the copy fails")
+    assert "dist" in manager.find_problem()
+
+    (tmp_path / "dist").mkdir()
+    (tmp_path / "dist/index.html").write_text("hello")
+    await manager.read_manifest(version)
+    assert manager.find_problem() is None
+    await manager.close()

@@ -314,11 +314,19 @@ def test_status_of_a_deployment_names_only_a_failing_replica_of_its_service(monk
 
 
 @pytest.mark.wording
-@pytest.mark.parametrize(("requests", "text"), [(0, "no requests"), (143, "143 requests, none failed")])
-def test_monitoring_step_says_what_it_saw(capsys, requests, text):
+@pytest.mark.parametrize(
+    ("counts", "text"),
+    [
+        ({"requests": 0}, "no requests"),
+        ({}, "143 requests, none failed"),
+        ({"client_errors": 12}, "143 requests, 12 got 4xx"),
+        ({"failures": 1, "client_errors": 12}, "143 requests, 1 failed, 12 got 4xx"),
+    ],
+)
+def test_monitoring_step_says_what_it_saw(capsys, counts, text):
     printer = DeploymentPrinter()
     for stage in ("baking", "done"):
-        printer.show(make_deployment(stage) | {"evidence": {"requests": requests, "failures": 0}})
+        printer.show(make_deployment(stage) | {"evidence": {"requests": 143, "failures": 0, **counts}})
 
     assert f"monitored version 2: {text}" in capsys.readouterr().err
 

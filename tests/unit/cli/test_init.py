@@ -390,6 +390,41 @@ def test_unused_dockerfile_names_the_other_backend() -> None:
     assert_mentions(guess.notes[0], "--backend docker")
 
 
+@pytest.mark.parametrize("image", [{}, {"Dockerfile": "FROM python\nEXPOSE 8000"}], ids=["folder", "image"])
+def test_selects_the_production_settings_of_django(image):
+    settings = {
+        "shop/settings/base.py": "DEBUG = True",
+        "shop/settings/dev.py": "SECRET_KEY = 'public'\nALLOWED_HOSTS = ['*']",
+        "shop/settings/production.py": "DEBUG = False",
+    }
+    output = init({**DJANGO, **settings, **image}).stdout
+
+    assert read_valid_table()["env"] == {"DJANGO_SETTINGS_MODULE": "shop.settings.production"}
+    assert "DEBUG" not in output
+    assert "SECRET_KEY" in output
+    assert image or "ALLOWED_HOSTS" in output
+
+
+def test_dockerfile_may_choose_the_settings_of_django():
+    dockerfile = "FROM python\nENV DJANGO_SETTINGS_MODULE=shop.settings.docker"
+    init({**DJANGO, "shop/settings/production.py": "", "Dockerfile": dockerfile})
+
+    assert "env" not in read_valid_table()
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_asked"),
+    [
+        ({"shop/settings.py": "DEBUG = True"}, True),
+        ({"shop/settings.py": "DEBUG = True\nDEBUG = False"}, False),
+        ({"shop/settings/dev.py": "DEBUG = True", "shop/settings/live.py": "DEBUG = False"}, True),
+        ({"shop/settings/base.py": "DEBUG = True", "shop/settings/production.py": ""}, True),
+    ],
+)
+def test_asks_to_turn_off_the_debug_mode_of_django(settings, is_asked):
+    assert ("DEBUG" in init({**DJANGO, **settings}).stdout) is is_asked
+
+
 @pytest.mark.parametrize("media", ['BASE_DIR / "var" / "media"', "os.path.join(BASE_DIR, 'var/media/')"])
 def test_keeps_the_data_of_django(media: str) -> None:
     settings = f"""

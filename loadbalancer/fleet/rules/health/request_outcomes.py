@@ -32,6 +32,7 @@ class RequestOutcomes:
         unanswered: Requests that were abandoned, timed out, lost to their hedge, or failed after a long wait.
         overdue: Those of them that got no response, without the ones whose clients left within a second.
         orphaned: Requests for which the proxy has stopped waiting, while the replica may still work on them.
+        client_errors: The successes with a 4xx status.
     """
 
     successes: int = 0
@@ -40,13 +41,16 @@ class RequestOutcomes:
     unanswered: int = 0
     overdue: int = 0
     orphaned: int = 0
+    client_errors: int = 0
 
     @classmethod
     def from_upstream(cls, upstream: Upstream) -> "RequestOutcomes":
         """Return the counts over the upstream's whole lifetime."""
         work = upstream.work
         responses = upstream.successes, upstream.failures, upstream.isolated_failures
-        return cls(*responses, work.stall.unanswered, work.stall.overdue, work.orphaned)
+        return cls(
+            *responses, work.stall.unanswered, work.stall.overdue, work.orphaned, upstream.client_errors
+        )
 
     @property
     def total(self) -> int:

@@ -50,6 +50,12 @@ def test_sample_of_the_grid(kind):
     assert measure(Cell(kind, rate=10, fleet="one"), seed=1).is_kept is (kind in GOOD)
 
 
+def test_missing_pages_are_counted():
+    result = measure(Cell("slugs-404", rate=10, fleet="one"), seed=1)
+    assert result.is_kept
+    assert 0 < result.client_errors <= result.failures
+
+
 @pytest.mark.smoke
 @pytest.mark.parametrize("start", ["up", "unvisited"])
 def test_rollback_names_the_broken_form_without_its_query(start):
