@@ -279,8 +279,8 @@ def test_services_without_a_count_keep_their_three_replicas(lb: Server, tmp_path
     blog = write_files(tmp_path / "blog", {"lb.toml": format_table("blog"), "index.html": "1"})
     lb.run_earlier("up", "--config", str(blog / "lb.toml"))
 
-    write_files(tmp_path / "wiki", {"index.html": "1"})
-    lb.config.write_text(lb.config.read_text() + format_table("wiki").replace('"."', '"wiki"'))
+    wiki = write_files(tmp_path / "wiki", {"index.html": "1"})
+    lb.config.write_text(lb.config.read_text() + format_table("wiki").replace('"."', json.dumps(str(wiki))))
     lb.run_earlier("apply", str(lb.config))
     assert count_replicas() == [3, 3]
 

@@ -76,7 +76,9 @@ def test_application_is_scaled_deployed_and_rolled_back(tmp_path: Path) -> None:
 
 
 def test_scale_and_add_refuse_a_second_writer(tmp_path: Path) -> None:
-    options = ("--folder", str(tmp_path), "--persist", "data/", "--update-order", "stop-first")
+    (file := tmp_path / "lb.toml").write_text('persist = "data/"\nupdate-order = "stop-first"\n')
+    (tmp_path / "index.html").write_text("home")
+    options = ("--folder", str(tmp_path), "--config", str(file))
     with LoadBalancer("--command", replica_command("plain"), *options, replicas=1) as lb:
         for command in (("scale", "2"), ("add", "1")):
             refused = loadbalancer(*command, "--url", f"http://127.0.0.1:{lb.port}")
