@@ -13,7 +13,7 @@ import pytest
 from analysis.harness.docker_cli import docker, remove_fleet_state
 from loadbalancer.backends.docker.containers.log_limits import DEFAULT_LOG_LIMITS
 from tests.support import tutorial
-from tests.support.docker.engine import ROOT, list_containers
+from tests.support.docker.engine import ROOT, list_containers, list_set_aside
 from tests.support.docker.project import ComposeProject
 from tests.support.harness import eventually
 from tests.support.readme import (
@@ -122,13 +122,19 @@ def test_first_tutorial_with_an_image(tmp_path) -> None:
 
             assert docker("inspect", "--format", "{{.Id}}", "Server-1").strip() == killed
             docker(*kill.split()[1:])
-            eventually(lambda: project.wait_until_up(*NAMES)["Server-1"] != killed, "Server-1 is replaced")
+            eventually(lambda: project.state()["Server-1"]["restarts"] == 1, "Server-1 starts again")
+            before = project.wait_until_up(*NAMES)
+
+            project.run("down")
+            project.run("up", "--detach")
+            assert project.wait_until_up(*NAMES) == before
 
             check_benchmark(project.run(*benchmark.split()[2:]))
         finally:
             project.run(*clean.split()[2:])
             docker("rmi", image)
         assert project.name not in docker("volume", "ls", "--quiet")
+        assert list_set_aside(project.name) == []
 
 
 def test_serves_with_three_named_containers(project: ComposeProject) -> None:

@@ -39,10 +39,7 @@ def test_docker_stop_drains_requests(lb: DockerBalancer) -> None:
         assert "SIGTERM" in down["reason"]
         lb.wait_for(LogCode.REPLICA_UP, after=mark, replica=name)
     assert set(statuses) == {200}
-    assert [one for one, identifier in lb.container_ids().items() if identifier != before[one]] == [name]
-    eventually(
-        lambda: list_containers(lb.names[0].removesuffix("-1")) == lb.names, "the replacement has the name"
-    )
+    assert lb.container_ids() == before
 
 
 def test_manual_container_changes_fail_no_request(lb: DockerBalancer) -> None:
@@ -73,7 +70,7 @@ def test_manual_container_changes_fail_no_request(lb: DockerBalancer) -> None:
         mark = lb.mark()
         docker("restart", third)
         lb.wait_for(LogCode.REPLICA_UP, after=mark, replica=third)
-        eventually(lambda: list_containers(fleet) == lb.names, "the restarted container is gone")
+        assert (lb.container_ids()[third], list_containers(fleet)) == (before[third], lb.names)
         enough = len(statuses) + 50
         eventually(lambda: len(statuses) >= enough, "requests go on")
     assert set(statuses) == {200}
@@ -123,8 +120,10 @@ def test_restart_restores_names_and_replaces_unhealthy_replica(fleet: str, ailin
     with DockerBalancer(fleet, "--image", ailing) as lb:
         after = lb.state()
         assert after[first]["id"] == before[first]
-        assert after[second]["id"] != before[second]
         assert after[second]["reason"] == UNHEALTHY_REASON
+        eventually(
+            lambda: lb.container_ids()[second] not in (None, before[second]), "it stays ill, and is replaced"
+        )
         eventually(
             lambda: list_containers(fleet) == lb.names, "they have their names, and the ill one is gone"
         )

@@ -10,6 +10,8 @@ from loadbalancer.api.problems import (
 )
 from loadbalancer.errors import LoadBalancerError
 
+REUSED_REASON = "its kept container has started again, with its data"
+
 
 @unique
 class ReasonCode(StrEnum):

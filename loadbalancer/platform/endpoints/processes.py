@@ -46,6 +46,12 @@ class ScaleRequest(BaseModel):
     replicas: int = Field(ge=0, le=MAX_REPLICAS, strict=True, description="the desired number of replicas")
 
 
+class RestartQuery(PlanQuery):
+    """How a replica restarts."""
+
+    fresh: bool = Field(False, description="start a new container, and keep the old one with its files")
+
+
 _ERROR_MESSAGES = {
     "extra_forbidden": "unknown parameter '{field}'; expected replicas",
     "missing": "replicas is missing",
@@ -67,9 +73,10 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
         command: PoolCommand,
         describe: Callable[[], ReplicaChange],
         run: Callable[[Sequence[Finding]], Awaitable[Response]],
+        query_type: type[PlanQuery] = PlanQuery,
     ) -> Response:
         """Respond with the plan of a command, or `run` it with its findings if the request consents."""
-        query = read_query(PlanQuery)
+        query = read_query(query_type)
 
         async def plan(change: ReplicaChange) -> Sequence[Finding]:
             request = ChangeRequest(trigger, replicas={current_controller().published.name: change})
@@ -129,7 +136,7 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
         return await plan_and_run(Trigger.SCALE, command, describe, scale)
 
     @app.post("/lb/replicas/<hostname>/restart")
-    @document_querystring(PlanQuery)
+    @document_querystring(RestartQuery)
     @document_response(MembersResponse)
     @document_errors(403, 409)
     async def restart_replica(hostname: str) -> Response:
@@ -137,7 +144,7 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
         pool = current_pool()
 
         async def restart(_findings: Sequence[Finding]) -> Response:
-            await pool.restart(hostname)
+            await pool.restart(hostname, fresh=read_query(RestartQuery).fresh)
             members = await pool.members()
 
             result = MemberList(N=len(members), replicas=members)
@@ -148,7 +155,9 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
             return success_response(result)
 
         command = pool.describe_restart(hostname)
-        return await plan_and_run(Trigger.RESTART, command, lambda: ReplicaChange([hostname]), restart)
+        return await plan_and_run(
+            Trigger.RESTART, command, lambda: ReplicaChange([hostname]), restart, RestartQuery
+        )
 
     @app.post("/lb/replicas/remove")
     @document_querystring(PlanQuery)

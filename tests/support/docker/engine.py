@@ -1,5 +1,6 @@
 """Names fleets on a real Docker Engine, and inspects their containers."""
 
+import re
 import shutil
 import subprocess
 import uuid
@@ -18,6 +19,8 @@ SERVER_IMAGE = "loadbalancer-server:latest"
 ID_FORMAT = "{{.ID}}"
 """The template of `docker ps` for ids."""
 
+_SET_ASIDE = re.compile(r"-(stopped|left|kept|old)-[0-9a-f]{12}$")
+
 
 def skip_without_engine() -> None:
     if shutil.which("docker") is None or subprocess.run(["docker", "info"], capture_output=True).returncode:
@@ -25,15 +28,26 @@ def skip_without_engine() -> None:
 
 
 def list_containers(fleet: str, template: str = "{{.Names}}", label: str = "loadbalancer.fleet") -> list[str]:
-    """List the containers of a fleet in order, also those that have ended.
+    """List the containers of a fleet in order, also those that have ended, unless they are set aside.
 
     Args:
         fleet: The name of the fleet.
         template: What to tell of each, as a template of `docker ps`.
         label: The label that has the name.
     """
-    arguments = ("--all", "--no-trunc", "--filter", f"label={label}={fleet}", "--format", template)
-    return sorted(docker("ps", *arguments).split())
+    arguments = ("--all", "--no-trunc", "--filter", f"label={label}={fleet}", "--format")
+    rows = (row.split() for row in docker("ps", *arguments, f"{{{{.Names}}}} {template}").splitlines())
+    return sorted(word for name, *words in rows if not _SET_ASIDE.search(name) for word in words)
+
+
+def list_set_aside(fleet: str) -> list[str]:
+    """List the containers that a fleet and its services have stopped and kept on purpose."""
+    rows = docker("ps", "--all", "--format", '{{.Names}} {{.Label "loadbalancer.fleet"}}').splitlines()
+    return sorted(
+        name
+        for name, _, owner in (row.partition(" ") for row in rows)
+        if owner.startswith(fleet) and _SET_ASIDE.search(name)
+    )
 
 
 def wait_for_health(container: str, state: str = "healthy") -> None:
@@ -54,8 +68,8 @@ def new_fleet() -> Iterator[str]:
     left = list_containers(name)
     networks = docker("network", "ls", *label).split()
     claims = docker("volume", "ls", *label).split()  # of a load balancer that a test has killed
-    if left:
-        docker("rm", "--force", *left)
+    if containers := [*left, *list_set_aside(name)]:
+        docker("rm", "--force", *containers)
     leaked_networks = remove_networks(*networks)
     if claims:
         docker("volume", "rm", *claims)

@@ -42,6 +42,9 @@ POLL_SECONDS = 1.0
 STARTS_BEFORE_COPY = 2
 """How often a container with data fails to start before a new one is tried."""
 
+RELAPSE_SECONDS = 300.0
+"""A container that has started again and fails within this time counts as one that has failed to start."""
+
 log = structlog.get_logger(__name__)
 
 
@@ -82,7 +85,11 @@ class SuspendedContainers:
     def add(self, instance: Instance, *, is_stopped_by_user: bool) -> None:
         self._instances[instance.id] = instance
         if instance.serving_since:
+            uptime = asyncio.get_running_loop().time() - instance.serving_since
+            has_relapsed = instance.failure and self._attempts[instance.id] and uptime < RELAPSE_SECONDS
             self._reset_attempts(instance.id)
+            if has_relapsed and not is_stopped_by_user:
+                self._attempts[instance.id] = 1
         if is_stopped_by_user:
             self._stopped_by_user[instance.identity] = instance
 
