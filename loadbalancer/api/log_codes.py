@@ -266,7 +266,6 @@ class LogCode(StrEnum):
     UPSTREAM_CONNECTION_ENDED = "upstream_connection_ended"
     UPSTREAM_STREAM_RESET = "upstream_stream_reset"
     VOLUME_IN_USE = "volume_in_use"
-    VOLUME_LACKS_FILES = "volume_lacks_files"
     VOLUME_MISSING = "volume_missing"
     VOLUME_SEEDED = "volume_seeded"
     VOLUME_SEEDING_INTERRUPTED = "volume_seeding_interrupted"

@@ -100,6 +100,8 @@ def _convert_2_to_3(state: Json, surroundings: Surroundings | None) -> None:
         state.pop(key, None)
     for key in ("controls", "persist"):
         state.get("change", {}).pop(key, None)
+    for record in state.get("deployments", ()):
+        record.pop("late_copies", None)  # These were messages, which the log has too.
     _join_configs(state, surroundings)
 
     # An entry such as `/admin` did not block `/admin.json`.

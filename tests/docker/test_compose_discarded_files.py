@@ -16,7 +16,7 @@ services:
     ports: ["127.0.0.1:${PORT}:8000"]
 """
 
-LOSS = "deleted: /data/rows.db"
+LOSS = "would lose: /data/rows.db"
 
 
 @pytest.mark.long
@@ -139,7 +139,7 @@ def test_the_advised_volume_is_a_valid_edit_that_a_dry_run_cannot_compare(projec
     project.write("release", "two")
     assert "does not compare" in project.loadbalancer("up", "--dry-run")
 
-    advice = project.loadbalancer("restart", status=1)
+    advice = project.loadbalancer("scale", "0", status=1)
     mounts, declared = re.search(r"add (\[.*?\]) to the .* and `(.*?)` to the top-level", advice).groups()
     project.write("compose.yaml", f"{COMPOSE_FILE}    volumes: {mounts}\nvolumes:\n  {declared}\n")
     assert "does not compare" in project.loadbalancer("up", "--dry-run")

@@ -42,6 +42,8 @@ signal.signal(signal.SIGTERM, save)
 HTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 """
 
+FAILS_WITH_ROWS = 'command = "test ! -e /data/rows.db && exec python /app.py"'
+
 
 class Notes:
     """A project whose program runs as an ordinary user, and keeps its rows in /data."""
@@ -137,8 +139,9 @@ def test_every_command_that_removes_the_container_asks(notes: Notes) -> None:
     assert_succeeds(notes.up("replicas = 1", 'env = ["A=1"]'))
     notes.add("1")
 
-    for result in (notes.run("rollback"), notes.run("restart"), notes.run("scale", "0"), notes.down()):
+    for result in (notes.run("rollback"), notes.run("scale", "0"), notes.down()):
         read_advice(result)
+    assert_succeeds(notes.run("restart"))
     assert_succeeds(notes.up("replicas = 1", 'env = ["A=1"]', "start-timeout = 99"))
     assert notes.add() == ["1"]
 
@@ -180,26 +183,47 @@ def test_a_first_row_during_the_deployment_of_an_existing_volume_is_kept(notes: 
 
     assert_succeeds(result)
 
-    warning = notes.lb.wait_for(LogCode.VOLUME_LACKS_FILES)
-    assert warning["remedy"] in " ".join(result.stderr.split())
-    docker(*warning["remedy"].split("`")[1].split()[1:])
-    assert notes.add() == ["late"]
+    container = notes.lb.wait_for(LogCode.CONTAINER_KEPT)["container"]
+    assert container in notes.run("status").stdout
+    assert "A /data/rows.db" in docker("diff", container)
 
 
-@pytest.mark.long
-def test_a_rollback_that_adds_a_volume_saves_the_rows_that_it_hides(notes: Notes) -> None:
+def test_a_new_version_asks_about_the_data_of_a_sleeping_site(notes: Notes) -> None:
+    sleeps = ("target-concurrency = 5", "min-replicas = 0", "max-replicas = 1", "sleep-after = 1")
+    notes.build(stop_signal="SIGTERM")
+    assert_succeeds(notes.up(*sleeps))
+    notes.lb.wait_for(LogCode.CONTAINER_KEPT)
+
+    for refused in (notes.up(*sleeps, 'env = ["A=1"]'), notes.run("deploy", "--env", "A=1")):
+        read_advice(refused)
+    assert notes.add() == ["saved"]
+
+
+def test_a_new_version_asks_about_the_data_of_a_replica_that_is_down(notes: Notes) -> None:
     notes.build()
-    assert_succeeds(notes.up("replicas = 1", f'volume = "{notes.name}-data:/data"'))
-    assert_succeeds(notes.up("replicas = 1", yes=True))
-    notes.add("late")
+    assert_succeeds(notes.up(FAILS_WITH_ROWS))
+    notes.add("1")
 
-    result = notes.run("rollback", "--yes")
+    docker("kill", f"{notes.name}-1")
+    notes.lb.wait_for(LogCode.REPLICA_DOWN, service=notes.name)
+    read_advice(notes.up())
 
-    assert_succeeds(result)
-    remedy = notes.lb.wait_for(LogCode.VOLUME_LACKS_FILES)["remedy"]
-    assert remedy in " ".join(result.stderr.split())
-    docker(*remedy.split("`")[1].split()[1:])
-    assert notes.add() == ["late"]
+
+def test_a_backup_fails_until_the_database_is_in_a_volume(notes: Notes, tmp_path_factory) -> None:
+    docker("volume", "create", f"{notes.name}-data")
+    notes.build()
+    assert_succeeds(notes.up())
+    notes.add("1")
+    backup = ("backup", str(tmp_path_factory.mktemp("backup") / "server.tar"), "--url", url_of(notes.lb))
+
+    failed = loadbalancer(*backup)
+    assert failed.error_code is ErrorCode.INCOMPLETE_BACKUP
+    assert "disposable" in failed.stderr
+
+    # The first choice of a name is taken, and that volume would get no copy.
+    assert_succeeds(notes.up(read_advice(failed)))
+    assert notes.add() == ["1"]
+    assert_succeeds(loadbalancer(*backup))
 
 
 def test_volume_that_precedes_the_first_row_outlasts_a_rollback(notes: Notes) -> None:

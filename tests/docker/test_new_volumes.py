@@ -18,7 +18,6 @@ from loadbalancer.backends.docker.volumes.directories import open_volume
 from loadbalancer.backends.docker.volumes.named import create_volume, remove_volume
 from loadbalancer.backends.docker.volumes.seeding import DockerVolumeSeeder
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.errors import BackendError
 from tests.support.docker.user_project import BASE_IMAGE
 from tests.support.file_trees import Entry, Tree, make_tree, pack_tree, read_tree
@@ -157,31 +156,6 @@ async def test_directory_is_copied_only_if_the_program_has_changed_it(replicas: 
 
     await replicas.seed()
     assert await replicas.read() == tree
-
-
-async def test_files_that_no_volume_has_are_saved_once(replicas: Replicas) -> None:
-    mount = parse_mount(f"{replicas.volume}:/data")
-    seeded = await replicas.add(make_files(upload="early"))
-    await replicas.seed()
-    idle, busy = await replicas.add(), await replicas.add(make_files(upload="late"))
-
-    for container_id in (seeded.id, idle.id, busy.id, busy.id, "removed"):
-        await replicas.seeder.late_files.save(container_id, mount)
-
-    _, kept = await replicas.list_volumes()
-    assert kept == f"{replicas.volume}-web-3"
-    assert await replicas.read(kept) == make_files(upload="late")
-
-
-@pytest.mark.long
-async def test_files_below_a_bind_mount_are_saved(replicas: Replicas) -> None:
-    container = await replicas.add(make_files(upload="late"))
-
-    kept = await replicas.seeder.late_files.save(container.id, parse_mount("/srv/uploads:/data"))
-
-    assert kept is not None
-    assert await replicas.read(kept.copy) == make_files(upload="late")
-    await remove_volume(replicas.docker, kept.copy)
 
 
 @pytest.mark.parametrize("error", [Killed(), pytest.param(BackendError("full"), marks=pytest.mark.long)])

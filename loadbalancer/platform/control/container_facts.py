@@ -6,12 +6,13 @@ ordered asks `find_data_loss`, and the autoscaler asks `find_scale_down_loss`.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import PurePath
 
 from loadbalancer.api.findings import Finding
 from loadbalancer.api.problems import Problem
-from loadbalancer.config.service_spec import ServiceSpec, get_spec
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.values.mounts import (
     list_added_mounts,
     list_data_mounts,
@@ -59,15 +60,12 @@ def list_inspections(
         if (service := services.get(name)) is not None:
             yield inspect_replicas(service, service.pool.replica_set.all_replicas)
 
-    for name, (_, version) in plan.request.targets.items():
+    for name, (running, version) in plan.request.targets.items():
         if (service := services.get(name)) is not None:
-            replaced = [
-                replica
-                for replica in service.pool.replica_set.all_replicas
-                if version is None
-                or not all(instance.version.shares_replicas_with(version) for instance in replica.instances)
-            ]
-            yield inspect_replicas(service, replaced, version.spec if version else None)
+            replicas = service.pool.replica_set.all_replicas
+            replaced = [replica for replica in replicas if version is None or not _runs(replica, version)]
+            if replaced or (running and version and not running.shares_replicas_with(version)):
+                yield inspect_replicas(service, replaced, version.spec if version else None)
 
     for name, change in plan.request.replicas.items():
         if (service := services.get(name)) is not None:
@@ -124,13 +122,29 @@ async def _inspect_survivors(
     running, disposable = get_spec(desired.expected_version), entry.options.disposable
     volumes = (new or running).volumes
 
-    # What lies below a new mount point is copied into that volume, or into a separate one.
-    copied = [f"{mount.target}/" for mount in list_added_mounts(running.volumes, volumes)]
-    containers = await backend.inspect_survivors(ContainerRules([*disposable, *copied]))
+    # Only a new named volume gets a copy of what lies below its mount point.
+    added = list_added_mounts(running.volumes, volumes)
+    existing = await _list_volume_names(backend)
+    hiding = [mount for mount in added if mount.source.startswith("/") or mount.source in existing]
+    seeded = [PurePath(mount.target) for mount in added if mount not in hiding]
+
+    rules = ContainerRules(disposable, mounts=list_writable_targets(hiding), seeded=seeded)
+    containers = await backend.inspect_survivors(rules)
     settings = DataSettings(
-        volumes, disposable, to_seed=(), autoscaled_to=autoscaled_to, is_project=bool(entry.project)
+        volumes,
+        disposable,
+        to_seed=(),
+        autoscaled_to=autoscaled_to,
+        is_project=bool(entry.project),
+        existing_volumes=existing,
     )
     return InspectedContainers(entry.name, containers, settings)
+
+
+async def _list_volume_names(backend: FullBackend) -> Collection[str]:
+    with suppress(BackendError):  # The inspection of the containers reports that the engine fails.
+        return await backend.list_volume_names()
+    return ()
 
 
 async def inspect_replicas(
@@ -154,7 +168,9 @@ async def inspect_replicas(
         autoscaled_to: See `DataSettings`.
     """
     replicas = sorted(replicas, key=_rank_replica)
-    if not any(instance.version.spec.image for replica in replicas for instance in replica.instances):
+    running = service.desired.current_version or service.pool.version
+    versions = [instance.version for replica in replicas for instance in replica.instances]
+    if running is None or not any(version.spec.image for version in (running, *versions)):
         return InspectedContainers(service.name)
     if disposable is None:
         disposable = service.effective_config.data.disposable
@@ -172,16 +188,27 @@ async def inspect_replicas(
 
     replica_set = service.pool.replica_set
     orders = replica_set.get_update_orders()
-    inspections = []
+    inspections, stopped = [], set()
     for replica in replicas:
-        for instance in replica.instances:
-            stays = is_restart and instance.is_resumable
-            if instance.id and instance.phase is not InstancePhase.STOPPING and not stays:
+        live = [one for one in replica.instances if one.id and one.phase is not InstancePhase.STOPPING]
+        if replica.is_member and not live:
+            stopped.add(replica.identity)
+
+        for instance in live:
+            if not (is_restart and instance.is_resumable):
                 anonymous = _list_abandoned_volumes(replica, instance, new, orders) if new else []
                 rules = ContainerRules(disposable, anonymous, mounts, seeded)
                 inspections.append(service.backend.inspect_files(instance, rules))
-    containers = await asyncio.gather(*inspections)
+    containers = list(await asyncio.gather(*inspections))
 
+    # A program may save its data only when it is stopped, so even a sleeping site can have some.
+    if new and not replica_set.members():
+        stopped.update(service.backend.list_reusable(running))
+    if stopped and not is_restart:
+        rules = ContainerRules(disposable, mounts=mounts, seeded=seeded)
+        containers += await service.backend.inspect_stopped(stopped, running, rules)
+
+    has_files = any(container.files for container in containers)
     spec = new or service.pool.running_spec
     settings = DataSettings(
         spec.volumes,
@@ -191,6 +218,7 @@ async def inspect_replicas(
         previous=service.pool.running_spec.volumes,
         autoscaled_to=autoscaled_to,
         is_project=bool(service.effective_config.project),
+        existing_volumes=await _list_volume_names(service.backend) if has_files else (),
     )
     return InspectedContainers(service.name, containers, settings)
 
@@ -249,6 +277,12 @@ async def find_scale_down_loss(service: Service, replica: Replica) -> Problem | 
 def _describe_worst(findings: Sequence[Finding]) -> Problem | None:
     known = [finding for finding in findings if finding.cost]
     return Problem((known or findings)[-1].message) if findings else None
+
+
+def _runs(replica: Replica, version: ServiceVersion) -> bool:
+    """Return whether a replica can pass to `version` with its containers, including one that has stopped."""
+    versions = [instance.version for instance in replica.instances] or [replica.version]
+    return all(own.shares_replicas_with(version) for own in versions)
 
 
 def _rank_replica(replica: Replica) -> tuple[bool, str, int]:

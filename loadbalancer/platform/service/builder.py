@@ -19,7 +19,6 @@ from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica_set import ReplicaObserver, ReplicaSet
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.platform.deploy.deployer import Deployer, DeploymentObserver
-from loadbalancer.platform.deploy.late_copies import LateCopies
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
 from loadbalancer.platform.deploy.new_volumes import hold_requests
 from loadbalancer.platform.deploy.preparation import VersionPreparation
@@ -148,7 +147,6 @@ def build_service(
     replica_set.observers += [recorder, rollouts]
     backend.follow_persist(lambda: switch.effective.data.persist)
     backend.follow_disposable(lambda: switch.effective.data.disposable)
-    backend.follow_deployments(LateCopies(store))
 
     make_preparation = partial(
         VersionPreparation,

@@ -116,6 +116,10 @@ class KeptContainers:
         """Return the replicas that may get a container of `version` back, starting with the last to stop."""
         return [*dict.fromkeys(identity for identity, _ in self._select(version))]
 
+    def list_protected(self, version: ServiceVersion) -> list[ContainerDetails]:
+        """Return the reusable containers of a version, except those whose loss has had consent."""
+        return [details for _, details in self._select(version) if not _is_marked(details, OLD_MARKER)]
+
     async def claim(self, instance: Instance) -> ContainerDetails | None:
         """Release and return the last container with data in which a replica has run a version, if any."""
         for identity, kept in self._select(instance.version):

@@ -12,7 +12,6 @@ The modules, in reading order:
 - `directories`: copies whole directories of containers into a volume.
 - `seeding`: starts a new named volume with the replicas' files.
 - `seeding_labels`: the labels that record such a copy.
-- `late_files`: saves the other files that a new mount hides, when their replica stops.
 - `salvage`: completes an interrupted copy whose replicas are gone.
 - `first_copies`: recovers an unfinished copy from the volumes that its marker lists.
 - `data_container`: runs the program that copies volumes for a backup.

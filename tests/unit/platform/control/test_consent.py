@@ -331,6 +331,20 @@ async def test_a_limit_that_removes_a_replica_with_data_needs_consent(world, fil
     assert plan["costs"] == ["shop:data"]
 
 
+@pytest.mark.parametrize(
+    ("way", "command"), [("up", "loadbalancer up"), ("apply", "loadbalancer apply FILE")]
+)
+async def test_the_advice_fits_the_service_and_names_a_free_volume(world, files, way, command):
+    await start(world, way, ONE)
+    files["shop-1"] = [UPLOAD]
+    backend = world.lb.backends["shop"]
+    backend.list_volume_names = AsyncMock(return_value=["shop-data"])
+    backend.volume_seeder = lambda: AsyncMock(**{"list_volumes_to_seed.return_value": []})
+
+    (note,) = (await fetch_plan(world, "deploy"))["notes"]
+    assert_mentions(note["message"], command, '"shop-data-2:/data"')
+
+
 async def test_scale_is_checked_in_its_turn(world, files):
     await world.start(TWO)
     files["blue"] = [UPLOAD]

@@ -5,9 +5,6 @@
 
 import pytest
 
-from loadbalancer.config.values.mounts import parse_mount
-from loadbalancer.fleet.model.container_data import SeparateCopy
-from loadbalancer.platform.deploy.late_copies import LateCopies
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from tests.support.fleet.fakes import FakeBackend, advance_time, make_service, wait_until
 
@@ -28,24 +25,3 @@ async def test_deployment_resumes_after_shutdown() -> None:
     await successor.pool.remove(2)
     await successor.close()
     assert not backend.engine.containers
-
-
-@pytest.mark.virtual_time
-async def test_successor_reports_a_late_copy_once_the_deployment_has_ended() -> None:
-    backend = FakeBackend()
-    service, _ = make_service(backend, replicas=2)
-    await service.open()
-    await advance_time(1.0)
-    await service.deployer.deploy(DeploymentRequest(bake=5.0))
-    await wait_until(lambda: service.deployer.describe().state == "baking", within=5)
-
-    copy = SeparateCopy("uploads", "web-1", "uploads-web-1")
-    await LateCopies(service.pool.store).record_copy(parse_mount("uploads:/data"), copy)
-    assert service.deployer.describe().note is None
-    await service.close(keep=True)
-
-    successor, _ = make_service(FakeBackend(engine=backend.engine), replicas=2)
-    await successor.open()
-    await wait_until(lambda: successor.deployer.describe().state == "done", within=30)
-    assert copy.describe_remedy() in str(successor.deployer.describe().note)
-    await successor.close()
