@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.config.loader.last_good import load_with_fallback
+from loadbalancer.config.values.shell import add_shell
 from tests.support.folders import write_files
 from tests.support.frozen.documents import FROZEN, list_releases, read_document
 
@@ -36,4 +37,6 @@ def test_option_files_keep_their_meaning(tmp_path, monkeypatch, release):
         assert [service.name for service in services] == list(example["services"]), example["files"]
         for service in services:
             old = example["services"][service.name]
+            if command := old.get("build_command"):  # It used to get its shell from `up`, not when loaded.
+                old["build_command"] = add_shell(command)
             assert select_known(service.settings.model_dump(mode="json"), old) == old, example["files"]

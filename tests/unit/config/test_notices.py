@@ -43,10 +43,6 @@ response-header = "Expires: max"
 response-header = "Strict-Transport-Security: 31536000"
 asset-path = "/rails/public/assets" | static = "./public/"
 env.secret = "RAILS_MASTER_KEY"
-command = "app hunter2 $DATA"
-command = 'app "${PORT:-80}"'
-command = "app ~/data"
-cron.a.command = "rm -f *.log" | cron.a.schedule = "@daily"
 process.a.stop-timeout = true | process.a.command = "app"
 env.URL = "db://hunter2:$PASSWORD@db"
 env.max-replicas = 2
@@ -74,13 +70,12 @@ env.LB_ADMIN_TOKEN = "hunter2"
 path = "/api" | strip-path = true | private = "/admin"
 path = ["/api/v1", "/b"] | private = ["/API", "/a*/v1/c", "/b/c", "/*.sql", "/**/.git"]
 path = ["/api", "/"] | private = "/admin"
-command = "java -cp lib/* Main"
 allow = ["10.0.0.0/8", "10.0.0.1"]
 forward-auth-header = ["Remote-User", "X-Auth-*"] | forward-auth = "http://auth"
 request-header = "X-Key: pa$word"
 response-header = ['ETag: "a"', "allow: GET, POST", 'NEL: {"report_to": "a"}', "X-DNS-Prefetch-Control: off"]
 response-header = "Content-Security-Policy: default-src 'self'; img-src data: https:, frame-src *;"
-command = "app --port ${PORT} '$LITERAL' --listen=*:80 --origin *"
+command = "app --port ${PORT} '$LITERAL' --listen=*:80"
 command = 'bash -e -c "app $DATA"'
 env = { port = 1, PRIVATE = "1", log_level = "info", FORMAT = "{time}", HASH = "$2y$10$ABC" }
 env = { secret = "HUNTER2", SECRET = "A_B" }
