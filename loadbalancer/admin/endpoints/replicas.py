@@ -8,6 +8,7 @@ from typing import Any
 
 from quart import Blueprint, Response, request
 from quart_schema import document_querystring, document_request, document_response, hide
+from werkzeug.exceptions import MethodNotAllowed
 
 from loadbalancer.admin.common.add_remove_requests import AddRemoveReplicasRequest, parse_membership_request
 from loadbalancer.admin.common.response_schemas import (
@@ -57,6 +58,10 @@ TOO_MANY_TO_REMOVE_MESSAGE = "Length of hostname list is more than removable ins
 
 
 async def _read_membership_request(too_many_names: str) -> AddRemoveReplicasRequest:
+    # Quart adds HEAD to each GET route, but a client that only looks must change nothing.
+    if request.method == "HEAD":
+        raise MethodNotAllowed(["GET", "POST" if request.path.endswith("add") else "DELETE"])
+
     body: bytes = await request.body
     return parse_membership_request(
         body, request.query_string.decode("latin-1"), too_many_names=too_many_names

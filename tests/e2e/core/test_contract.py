@@ -161,6 +161,13 @@ def test_rejects_oversized_body(lb: LoadBalancer) -> None:
     assert (reply.status, reply.json["status"]) == (413, "failure")
 
 
+@pytest.mark.parametrize("path", ["/add", "/rm", "/lb/rm"])
+def test_head_changes_nothing(lb: LoadBalancer, path: str) -> None:
+    before = lb.members()
+    assert lb.call("HEAD", f"{path}?n=1").status == 405
+    assert lb.members() == before
+
+
 @pytest.mark.parametrize(("method", "path", "allowed"), [("PUT", "/add", "POST"), ("POST", "/rep", "GET")])
 def test_405_lists_allowed_methods(lb: LoadBalancer, method: str, path: str, allowed: str) -> None:
     reply = lb.call(method, path, {"n": 1})
