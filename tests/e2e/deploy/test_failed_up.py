@@ -24,7 +24,12 @@ def test_no_edit_stays_in_effect(tmp_path: Path) -> None:
         assert get(lb, "/admin").status == 200
 
         # The failed release command would fail this deployment too.
-        result = loadbalancer("deploy", "--service", "shop", "--bake", "0", "--url", url_of(lb))
+        deploy = ("deploy", "--service", "shop", "--bake", "0", "--url", url_of(lb))
+        refused = loadbalancer(*deploy)
+        assert refused.returncode == 1
+        assert "would serve without private" in refused.stderr
+
+        result = loadbalancer(*deploy, "--yes")
         assert_succeeds(result)
         assert re.search("private.* not in effect", result.stderr)
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
 
+from loadbalancer.api.commands import Command
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.config.published_directories import contains_own_code
@@ -18,7 +19,7 @@ from loadbalancer.platform.plan.change import ChangePlan, Edit, Trigger
 from loadbalancer.platform.plan.checks.open_services import advise_on_public
 from loadbalancer.platform.plan.facts import Switch
 from loadbalancer.platform.plan.renaming import get_former_name
-from loadbalancer.platform.state.service_list import ServiceEntry
+from loadbalancer.platform.state.service_list import ServiceEntry, index_by_name
 
 _VARIABLE_ADVICE = "if a variable such as LB_BASIC_AUTH has set it, set that again"
 
@@ -68,6 +69,25 @@ def _find_former_controls(plan: ChangePlan, entry: ServiceEntry) -> RequestOptio
     former = None if entry.name in plan.state.retired else get_former_name(entry)
     options = plan.state.retired_options.get(former.service if former else entry.name)
     return RequestOptions.select(options) if options else None
+
+
+def check_deployment(plan: ChangePlan) -> Iterator[Finding]:
+    """Yield a finding if new code would serve without a control whose own deployment has failed."""
+    wanted = index_by_name(plan.state.wanted)
+    for name, (running, version) in plan.request.targets.items():
+        if not (running and version and version.number > running.number and name in wanted):
+            continue
+
+        service = plan.after[name]
+        protected = service.entry.with_options(RequestOptions.select(wanted[name].options))
+        intended = AccessMap({name: replace(service, entry=protected)})
+        openings = intended.find_openings(AccessMap({name: service}))
+        if keys := ", ".join(dict.fromkeys(opening.control.key for opening in openings)):
+            text = (
+                f"this version would serve without {keys}, because the change that adds it is not in effect"
+            )
+            remedy = f"to deploy both, repeat that `{Command('up' if service.entry.project else 'apply')}`"
+            yield _make_finding(plan, name, text, [remedy])
 
 
 def check_rollback(switch: Switch) -> Iterator[Finding]:

@@ -81,6 +81,7 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_each_switch(volumes.check_switch), _ALL),
     (_each_switch(folders.check_switch), _ALL),
     (_each_switch(replicas.check_switch), _ALL),
+    (_once(access.check_deployment), {Trigger.DEPLOY}),
     (_each_switch(access.check_rollback), {Trigger.ROLLBACK}),
     (_each_switch(writers.check_rollback), {Trigger.ROLLBACK}),
     (_each_switch(versions.check_web_rollback), {Trigger.ROLLBACK}),
