@@ -174,11 +174,12 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
     warnings += _find_server_warnings(control)
     warnings += describe_kept_data(kept_data, control.controllers)
     for open_name, leaks in group_leaks(AccessMap(list_serving(control.controllers))).items():
-        warnings += describe_unsafe_settings(open_name, describe_stored_leaks(leaks, file))
+        names = dict.fromkeys([open_name, *(leak.closed.entry.name for leak in leaks)])
+        warnings += describe_unsafe_settings([*names], describe_stored_leaks(leaks, file))
     for controller, row in zip(controllers, rows, strict=True):
         warnings += _find_service_warnings(controller.service, row, excused)
         if unsafe := check_running_service(controller, control.desired, file):
-            warnings += describe_unsafe_settings(row.service, unsafe)
+            warnings += describe_unsafe_settings([row.service], unsafe)
         if crashes := controller.sampler.monitor.crash_suspects.find_warning(row.service):
             warnings.append(crashes)
         warnings += (

@@ -169,6 +169,7 @@ async def test_a_stored_leak_serves_until_its_next_change_fixes_it(world, how):
     assert await world.request("site", "/hook") == "hook"
     (problem,) = await read_problems(world)
     assert_mentions(problem, "site/hook", PUBLIC.strip(), how)
+    assert "site/hook" in str((await world.admin_request("GET", "/lb/services/site/status"))[1]["problems"])
 
     assert await change(world, how, SITE + HOOK.replace("hook:1", "hook:2"))
     status, message = await world.admin_request("POST", "/lb/services/hook/deploy", {"image": "hook:3"})
