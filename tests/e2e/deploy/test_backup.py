@@ -12,7 +12,7 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from tests.support.certificates import https_status
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.folders import write_files
-from tests.support.harness import PYTHON, CommandResult, LoadBalancer, loadbalancer
+from tests.support.harness import PYTHON, CommandResult, LoadBalancer, eventually, loadbalancer
 from tests.support.shop_project import describe, get, run_in, write_shop
 
 TABLE = """
@@ -148,6 +148,24 @@ def test_a_failed_deployment_before_the_backup_does_not_fail_the_restore(tmp_pat
     with create_server(tmp_path / "new", "--empty") as new:
         assert_succeeds(run(new, "restore", tmp_path / "backup.tar"))
         assert_serves(new, 1)
+
+
+def test_a_sleeping_service_is_woken_to_test_it(tmp_path: Path) -> None:
+    shop = write_shop(tmp_path / "shop", 1)
+    broken = tmp_path / "broken"
+    app = f"import os\nassert not os.path.exists({str(broken)!r})\n{(shop / 'app.py').read_text()}"
+    sleeps = "target-concurrency = 8\nmin-replicas = 0\nsleep-after = 1\nscale-window = 1\npanic-window = 1\n"
+    write_files(shop, {"app.py": app, "lb.toml": TABLE + sleeps, "build.sh": BUILD})
+    with create_server(tmp_path / "old", "--empty") as old:
+        assert_succeeds(run_in(shop, old, "up"))
+        eventually(lambda: describe(old, "scaling")["state"] == "asleep", "the service sleeps")
+        assert_succeeds(run(old, "backup", tmp_path / "backup.tar"))
+
+    broken.touch()
+    with create_server(tmp_path / "new", "--empty") as new:
+        restored = run(new, "restore", tmp_path / "backup.tar")
+        assert restored.returncode == 1
+        assert "AssertionError" in restored.stderr
 
 
 def test_routes_are_guarded_like_a_deployment() -> None:
