@@ -76,6 +76,7 @@ def test_only_present_trouble_of_a_changed_service_fails(
     )
     monkeypatch.setattr(AdminClient, "get_status", lambda client, **options: status)
     monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": checks})
+    monkeypatch.setattr(AdminClient, "list_processes", lambda client: {"processes": []})
     changed, unchanged = (["shop"], []) if role == "changed" else ([], ["shop"])
 
     with pytest.raises(CommandError) if result == "fails" else nullcontext():
