@@ -26,6 +26,7 @@ The modules, in reading order:
 - `static_files`: stores and publishes the static files of the versions.
 - `new_volumes`: starts a version's new volumes with the files of the running containers.
 - `detached_data`: finds the data that leaves the site when one version takes the place of another.
+- `accepted_loss`: tells the backend which containers a change has removed with consent.
 - `version_folder`: takes over the data of process replicas, and repeats a build whose variables change.
 - `new_hosts`: obtains the certificates for a new version's hosts.
 - `own_data`: recognizes a service whose earlier version may be unable to read its data. No I/O.

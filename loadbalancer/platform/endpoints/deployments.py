@@ -210,6 +210,7 @@ def add_deployment_endpoints(app: Quart, control: Control) -> None:
             return respond_with_plan(findings)
 
         require_consent(findings, query.consent)
+        service.accepted_loss.record(query.consent)
         return _respond_with_deployment((await service.deployer.roll_back(rollback)).as_dict(), 202)
 
     @app.post("/lb/deploy")
@@ -234,6 +235,7 @@ def add_deployment_endpoints(app: Quart, control: Control) -> None:
         if not service.desired.is_retry(key):
             require_consent(await _check_deployment(control, parsed), query.consent)
             control.manager.record_consent([current_controller().published.name], query.consent)
+            service.accepted_loss.record(query.consent)
         return _respond_with_deployment((await service.deployer.deploy(parsed, key)).as_dict(), 202)
 
     @app.get("/lb/deploy")

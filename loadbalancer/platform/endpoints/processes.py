@@ -19,7 +19,7 @@ from loadbalancer.admin.common.service_context import (
 )
 from loadbalancer.admin.common.validation import code_for, format_validation_error
 from loadbalancer.admin.endpoints.replicas import TOO_MANY_TO_REMOVE_MESSAGE
-from loadbalancer.api.findings import Finding, to_notes
+from loadbalancer.api.findings import Finding, list_costs, to_notes
 from loadbalancer.api.replicas import MemberList, ProcessList
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.errors import BadRequestError
@@ -89,7 +89,17 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
                 planned, findings = change, await plan(change)
 
             require_consent(findings, query.consent)
-            return await run(findings)
+            leaving = [
+                instance.id
+                for replica in current_pool().replica_set.all_members()
+                for instance in replica.instances
+                if replica.hostname in change.hostnames
+            ]
+
+            response = await run(findings)
+            if trigger is Trigger.SCALE and list_costs(findings):
+                await current_controller().backend.accept_loss(leaving)
+            return response
 
         if query.check:
             return respond_with_plan(await plan(describe()))

@@ -65,6 +65,24 @@ async def test_file_from_the_start_is_data_only_once_its_contents_change(tmp_pat
     assert again == ["about.html", "orders.json", "rows.db"]
 
 
+async def test_later_start_may_change_only_the_files_that_no_request_has_changed(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    running = await folders.serve({})
+
+    async def start(port: str) -> None:
+        unchanged = await folders.manager.list_startup_files(running)
+        for name in ("nginx.conf", "orders.json"):
+            write_files(folders.root / running, {name: port})
+            os.utime(folders.root / running / name, (2, 2))
+        folders.manager.record_ready(running, unchanged)
+        await folders.stop(running)
+
+    await start("8001")
+    write_files(folders.root / running, {"orders.json": "[1]"})
+    await start("8002")
+    assert (await folders.compare(running, [])).written == ("orders.json",)
+
+
 async def test_files_of_any_other_kind_are_data(tmp_path: Path) -> None:
     folders = VersionFolders(tmp_path)
     running = await folders.serve({"notes.txt": "", "COUNT": "", "store": "SQLite format 3\0"})

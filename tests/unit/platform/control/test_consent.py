@@ -345,6 +345,36 @@ async def test_the_advice_fits_the_service_and_names_a_free_volume(world, files,
     assert_mentions(note["message"], command, '"shop-data-2:/data"')
 
 
+@pytest.mark.parametrize(
+    ("way", "text", "leaving"),
+    [
+        ("deploy", "", ["shop-1", "shop-2"]),
+        ("rollback", "", ["shop-1", "shop-2"]),
+        ("rollback of one service", "", ["shop-1", "shop-2"]),
+        ("apply", TWO + VARIABLE, ["shop-1", "shop-2"]),
+        ("apply", ONE, ["shop-2"]),
+        ("scale", "", ["shop-2"]),
+        ("removal by name", "", ["shop-1"]),
+        ("apply", TWO + ALLOW, []),
+        ("apply", TWO.replace("shop:1", "bad:1"), []),
+    ],
+)
+async def test_the_backend_learns_which_containers_have_left_with_consent(world, files, way, text, leaving):
+    await start(world, way, TWO, earlier=TWO + VARIABLE)
+    files["shop-1"] = files["shop-2"] = [UPLOAD]
+    replica_set = world.controllers["shop"].pool.replica_set
+    hostnames = {replica.instance.id: replica.hostname for replica in replica_set.members()}
+    world.lb.backends["shop"].accept_loss = accept_loss = AsyncMock()
+
+    await send(world, way, text, "consent=shop:data")
+    await world.settle()
+
+    # The consent does not cover a later removal.
+    await send(world, ("DELETE", "rm", {"n": 1}))
+    await world.settle()
+    assert sorted(hostnames[id] for call in accept_loss.call_args_list for id in call.args[0]) == leaving
+
+
 async def test_scale_is_checked_in_its_turn(world, files):
     await world.start(TWO)
     files["blue"] = [UPLOAD]
@@ -395,17 +425,17 @@ async def test_an_edit_leaves_the_files_of_unaffected_replicas_alone(world, file
     assert await load(world, way, text) == ""
 
 
-async def test_a_start_leaves_the_files_below_a_new_mount_to_its_volume(world, monkeypatch):
-    ignored = []
-
-    async def inspect_survivors(backend, rules):
-        ignored.extend(rules.disposable)
-        return []
-
-    monkeypatch.setattr(ServiceBackend, "inspect_survivors", inspect_survivors)
+@pytest.mark.parametrize(("existing", "copied", "hidden"), [([], ["/data"], []), (["rows"], [], ["/data"])])
+async def test_a_start_leaves_the_files_below_a_mount_only_to_a_new_volume(
+    world, monkeypatch, existing, copied, hidden
+):
+    monkeypatch.setattr(ServiceBackend, "inspect_survivors", inspect := AsyncMock(return_value=[]))
+    monkeypatch.setattr(ServiceBackend, "list_volume_names", AsyncMock(return_value=existing))
     await world.start(ONE)
     await load(world, "kill", ONE + VOLUME)
-    assert ignored == ["/data/"]
+
+    (rules,) = inspect.call_args.args
+    assert ([*map(str, rules.seeded)], [*rules.mounts]) == (copied, hidden)
 
 
 async def test_apply_of_the_repaired_file_ends_its_error(world):
