@@ -269,7 +269,6 @@ class LogCode(StrEnum):
     VOLUME_MISSING = "volume_missing"
     VOLUME_SEEDED = "volume_seeded"
     VOLUME_SEEDING_INTERRUPTED = "volume_seeding_interrupted"
-    VOLUME_SHARED = "volume_shared"
     VOLUME_UNUSED = "volume_unused"
     WEBHOOK_DELIVERY_FAILED = "webhook_delivery_failed"
     WEBHOOK_EVENT_DROPPED = "webhook_event_dropped"

@@ -14,7 +14,6 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.fleet.model.update_order import describe_two_writers
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.folders import write_files
 from tests.support.harness import (
@@ -236,8 +235,7 @@ def test_failed_up_removes_no_path(tmp_path: Path) -> None:
         target = ("--service", "shop", "--url", url_of(lb))
         result = loadbalancer("deploy", "--folder", str(tmp_path), "--bake", "0", *target)
         assert_succeeds(result)
-        two_writers = describe_two_writers(["db.sqlite3", "media"]).summary
-        assert "db.sqlite3" not in result.stderr.replace(two_writers, "")
+        assert "db.sqlite3" not in result.stderr
         assert get(lb, "/").json == [7]
 
         assert_succeeds(up(lb, tmp_path, 3, "", "--yes"))

@@ -211,6 +211,17 @@ async def test_up_asks_only_if_the_configured_count_removes_a_replica(
     assert len(list_hostnames(world)) == remaining
 
 
+@pytest.mark.parametrize(("writer", "questions"), [("shop-1", []), (None, [True])])
+@pytest.mark.virtual_time
+async def test_lower_limit_asks_about_the_replica_that_leaves(world, containers, writer, questions):
+    await world.start(shop())
+    await world.call("POST", "/shop/processes/web/scale", {"replicas": 3})
+    containers.files[writer or list_hostnames(world)[-1]] = [UPLOAD]
+
+    notes = await plan(world, max_replicas=2)
+    assert ["cost" in note for note in notes] == questions
+
+
 @pytest.mark.parametrize(("before", "questions"), [(4, [True]), (3, [])])
 @pytest.mark.virtual_time
 async def test_up_asks_when_the_count_falls_to_its_default(world, containers, before, questions):
