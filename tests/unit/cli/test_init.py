@@ -578,7 +578,7 @@ def test_upload_directory_is_persistent_only_without_code(file: str, path: str) 
     assert [path in step for step in guess.steps] == ([] if path == "static/" else [True])
 
 
-@pytest.mark.parametrize(("other", "path"), [("data/.keep", "data/"), ("data/menu.json", "storage/")])
+@pytest.mark.parametrize(("other", "path"), [("data/.keep", "data/"), ("data/menu.json", "data/db.json")])
 def test_json_database_is_kept_apart_from_content(other: str, path: str) -> None:
     files = {**package({"start": "json-server data/db.json"}), "data/db.json": "", other: ""}
     guess = guess_service(write_files(Path.cwd(), files))
