@@ -96,7 +96,7 @@ class HeartbeatProtocol(asyncio.Protocol):
     in `response`.
 
     Args:
-        reads_body: Whether to wait for the body, of which `received` then has the start.
+        reads_body: Whether to wait for the body of an error, of which `received` then has the start.
     """
 
     def __init__(self, request: bytes, *, reads_body: bool = False) -> None:
@@ -126,7 +126,9 @@ class HeartbeatProtocol(asyncio.Protocol):
             self.close()
         elif isinstance(response, str) or (response is not None and response.is_complete):
             self.close()
-        elif response is not None and self._close_timer is None and not self._reads_body:
+        elif response is None or (self._reads_body and response.status >= 400):
+            return
+        elif self._close_timer is None:
             self._close_timer = self.closed.get_loop().call_later(BODY_TIMEOUT_SECONDS, self.close)
 
     def eof_received(self) -> None:

@@ -32,7 +32,16 @@ def test_every_field_of_a_version_is_compared_or_derived() -> None:
 
 
 def test_every_setting_of_deploy_is_tested() -> None:
-    of_one_deployment = {"before", "before_timeout", "batch", "canary", "bake", "commit", "commit_subject"}
+    of_one_deployment = {
+        "before",
+        "before_timeout",
+        "batch",
+        "canary",
+        "bake",
+        "check_paths",
+        "commit",
+        "commit_subject",
+    }
     uploads = {"folder", "image_id"}  # See `test_applied_directories` and `test_mixed_commands`.
     assert set(DeploymentRequest.model_fields) == {"version", *OVERRIDES, *of_one_deployment, *uploads}
 
