@@ -36,6 +36,7 @@ from loadbalancer.fleet.model.container_data import VolumeSeeder, WrittenFile
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from loadbalancer.util.tasks import run_with_helpers
 
 POLL_SECONDS = 1.0
 
@@ -126,7 +127,7 @@ class SuspendedContainers:
         if not failures or instance.version.spec.compose_service is not None:
             return Claim(details)
 
-        data = await self._kept.find_data(details["Id"])
+        data = await run_with_helpers(self._kept.find_data(details["Id"]), _extend_start(instance))
         if failures > STARTS_BEFORE_COPY and data.has_data:
             self._failing[details["Id"]] = instance
 
@@ -160,7 +161,7 @@ class SuspendedContainers:
         return candidates[0][1] if candidates else None
 
     async def _reuse_kept(self, instance: Instance) -> ContainerDetails | None:
-        if (details := await self._kept.claim(instance)) is None:
+        if (details := await run_with_helpers(self._kept.claim(instance), _extend_start(instance))) is None:
             return None
         if not await self._can_start(instance, details):
             await self._kept.keep(details["Id"])
@@ -265,6 +266,13 @@ class SuspendedContainers:
     async def _inspect(self, container_id: str) -> ContainerDetails | None:
         async with engine_call("inspect a stopped replica"):
             return await find_container(self._docker, container_id)
+
+
+async def _extend_start(instance: Instance) -> None:
+    """Keep the start timeout from expiring during an inspection, which has a time limit of its own."""
+    while True:
+        await asyncio.sleep(POLL_SECONDS)
+        instance.report_start_delay(Reason("its files are being read", ReasonCode.NOT_STARTED))
 
 
 def _has_volumes(details: ContainerDetails, volumes: list[str]) -> bool:

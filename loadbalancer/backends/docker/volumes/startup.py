@@ -4,6 +4,7 @@ Labels cannot change after a container's creation. The record is therefore the m
 file in the container, which survives whatever the container's other files survive.
 """
 
+import asyncio
 import io
 import math
 import tarfile
@@ -22,6 +23,9 @@ from loadbalancer.fleet.model.container_data import ContainerData, ContainerRule
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.tasks import BackgroundTasks
 
+RESTART_DELAY_SECONDS = 5.0
+"""How long a stopped container waits to be inspected. After that, it counts as having data."""
+
 
 class StartupTracker:
     """Knows which containers have yet to become ready, and marks them when they do.
@@ -32,6 +36,7 @@ class StartupTracker:
     def __init__(self) -> None:
         self._ready_times: dict[str, float] = {}
         """The Unix times that no marker has yet, by container ID. That of a starting one is infinite."""
+        self._with_data: set[str] = set()
         self.tasks = BackgroundTasks()
 
     def begin(self, container_id: str) -> None:
@@ -40,9 +45,16 @@ class StartupTracker:
 
     async def begin_again(self, docker: Docker, container_id: str) -> None:
         """Treat a stopped container as new if it has no data, since its entry point is about to run again."""
+        if container_id in self._with_data or self._ready_times.get(container_id) == math.inf:
+            return
+
         # A file that is disposable today must not pass for a generated one once that key has been edited.
-        if not (await self.inspect(docker, container_id, container_id[:12], ContainerRules())).has_data:
-            self.begin(container_id)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RESTART_DELAY_SECONDS):
+                if not (
+                    await self.inspect(docker, container_id, container_id[:12], ContainerRules())
+                ).has_data:
+                    self.begin(container_id)
 
     def record_ready(self, docker: Docker, container_id: str) -> None:
         if self._ready_times.get(container_id) == math.inf:
@@ -51,6 +63,7 @@ class StartupTracker:
 
     def forget(self, container_id: str) -> None:
         self._ready_times.pop(container_id, None)
+        self._with_data.discard(container_id)
 
     async def inspect(
         self,
@@ -63,9 +76,12 @@ class StartupTracker:
     ) -> ContainerData:
         """Like `inspect_container`, but it also knows the times that no marker has."""
         ready_at = self._ready_times.get(container_id)
-        return await inspect_container(
+        data = await inspect_container(
             docker, container_id, name, rules, uses_own_name=uses_own_name, ready_at=ready_at
         )
+        if data.files:
+            self._with_data.add(container_id)
+        return data
 
     async def _write_marker(self, docker: Docker, container_id: str, ready_at: float) -> None:
         # The container may be gone or read-only. Without a marker, more of its files count as data.
