@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import PurePath
 
-from loadbalancer.api.findings import Finding
 from loadbalancer.api.problems import Problem
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.values.mounts import (
@@ -223,23 +222,16 @@ async def inspect_replicas(
     return InspectedContainers(service.name, containers, settings)
 
 
-async def check_replicas(
-    service: Service,
-    replicas: Sequence[Replica],
-    new: ServiceSpec | None = None,
-    *,
-    ignore_unreadable: bool = False,
-) -> list[Finding]:
-    """Return the findings for the removal of the replicas' containers.
-
-    Args:
-        new: See `inspect_replicas`.
-        ignore_unreadable: Whether to leave out the warning about a container that cannot be inspected.
-    """
+async def _find_loss(
+    service: Service, replicas: Sequence[Replica], new: ServiceSpec | None, *, ignore_unreadable: bool
+) -> Problem | None:
+    """Return which data would leave with the replicas' containers, or else why that is unknown."""
     name, containers, settings = await inspect_replicas(service, replicas, new)
     if ignore_unreadable:
         containers = [replace(container, problem="") for container in containers]
-    return list(check_containers(name, containers, settings))
+
+    findings = list(check_containers(name, containers, settings))
+    return Problem(findings[-1].message) if findings else None
 
 
 async def find_data_loss(
@@ -256,9 +248,7 @@ async def find_data_loss(
         return None  # The same container starts again, with its files.
 
     replicas = [replica for replica in replica_set.all_members() if instance in replica.instances]
-    spec = service.pool.running_spec
-    findings = await check_replicas(service, replicas, spec, ignore_unreadable=ignore_unreadable)
-    return _describe_worst(findings)
+    return await _find_loss(service, replicas, service.pool.running_spec, ignore_unreadable=ignore_unreadable)
 
 
 async def find_scale_down_loss(service: Service, replica: Replica) -> Problem | None:
@@ -270,13 +260,7 @@ async def find_scale_down_loss(service: Service, replica: Replica) -> Problem | 
     is_on_node = any(instance.node for instance in replica.instances)
     is_excused = is_on_node and replica.hostname not in service.pool.autoscaler.scale_down_check.list_kept()
 
-    findings = await check_replicas(service, [replica], ignore_unreadable=is_excused)
-    return _describe_worst(findings)
-
-
-def _describe_worst(findings: Sequence[Finding]) -> Problem | None:
-    known = [finding for finding in findings if finding.cost]
-    return Problem((known or findings)[-1].message) if findings else None
+    return await _find_loss(service, [replica], None, ignore_unreadable=is_excused)
 
 
 def _runs(replica: Replica, version: ServiceVersion) -> bool:

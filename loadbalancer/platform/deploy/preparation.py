@@ -44,6 +44,7 @@ from loadbalancer.platform.deploy.new_volumes import inherit_seeded_volumes, see
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
 from loadbalancer.platform.deploy.version_folder import (
     describe_build,
+    reject_new_data,
     renew_folder,
     take_over_data,
 )
@@ -281,7 +282,10 @@ class VersionPreparation:
 
         self.respond()  # The caller polls for the commands' output.
         try:
-            await self._run_commands(requests, version, config)
+            async with reject_new_data(
+                self._backend, config, get_spec(desired.current_version), version.spec
+            ):
+                await self._run_commands(requests, version, config)
         finally:
             # What these commands have written is no data, because the folder has not served yet.
             if version.spec.files and version.spec.files not in built:

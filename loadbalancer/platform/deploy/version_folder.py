@@ -1,12 +1,16 @@
 """The steps of a deployment that concern the folder of process replicas: its data and its build."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager
 from pathlib import PurePath
 
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.problems import Problem
 from loadbalancer.artifacts.folders.build_isolation import BuildReport
 from loadbalancer.artifacts.folders.data_comparison import DataRules, FolderData
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.data_paths import FormerName, PersistentPath, is_covered
+from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.platform.state.desired import DesiredService
@@ -64,6 +68,26 @@ async def find_written_files(backend: FullBackend, config: EffectiveConfig, spec
 
     rules = make_data_rules(config.data.persist, config.data.disposable, spec)
     return await backend.folders().compare_data(spec.files, "", rules)
+
+
+@asynccontextmanager
+async def reject_new_data(
+    backend: FullBackend, config: EffectiveConfig, running: ServiceSpec, new: ServiceSpec
+) -> AsyncIterator[None]:
+    """Raise `BackendError` if the running folder gets its first data during the block, which may be a long
+    build. The plan has asked about any earlier data, and that consent covers later writes too.
+    """
+    is_watched = (
+        running.files != new.files and not (await find_written_files(backend, config, running)).written
+    )
+    yield
+
+    if is_watched and (written := (await find_written_files(backend, config, running)).written):
+        problem = Problem(
+            f"the running version has just written data that the new one lacks: {format_files(written)}",
+            "add that to persist or disposable, and deploy again",
+        )
+        raise BackendError(problem, code=ErrorCode.PRE_DEPLOY_FAILED)
 
 
 def needs_rebuild(running: ServiceSpec, new: ServiceSpec, build_command: str) -> bool:

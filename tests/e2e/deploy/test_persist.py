@@ -1,5 +1,6 @@
 """The data that process replicas write into their folder, and a folder that is lost."""
 
+import json
 import os
 import re
 import shutil
@@ -22,6 +23,7 @@ from tests.support.harness import (
     LoadBalancer,
     eventually,
     loadbalancer,
+    quote_path,
 )
 from tests.support.shop_project import describe, get, run_in
 
@@ -240,6 +242,23 @@ def test_failed_up_removes_no_path(tmp_path: Path) -> None:
 
         assert_succeeds(up(lb, tmp_path, 3, "", "--yes"))
         assert get(lb, "/").json == []
+
+
+def test_first_data_during_a_build_stays_on_the_site(tmp_path: Path) -> None:
+    with LoadBalancer(replicas=1) as lb:
+        write_files(tmp_path, {"app.py": RENAMING_APP.replace("FILE", "orders"), "lb.toml": TABLE})
+        assert_succeeds(run_in(tmp_path, lb, "up"))
+
+        write = f"printf 1 > {quote_path(find_folder(lb))}/orders"
+        write_files(
+            tmp_path, {"new.py": "", "lb.toml": TABLE.replace('"touch bundle.js"', json.dumps(write))}
+        )
+        failed = run_in(tmp_path, lb, "up")
+        assert failed.error_code is ErrorCode.DEPLOYMENT_FAILED
+        assert "lacks: file:orders" in failed.stderr
+        assert get(lb, "/").body == b"1"
+
+        assert_succeeds(run_in(tmp_path, lb, "up", "--yes"))
 
 
 def test_file_that_the_program_saves_by_renaming_outlasts_deployments_and_a_rollback(tmp_path: Path) -> None:
