@@ -197,7 +197,7 @@ def test_only_data_without_consent_accumulates(site):
     assert site.lb.call("POST", "/add", {"n": 1}).status == 200
     site.wait_until_judged()
     (kept,) = site.list_named()
-    assert f"docker cp {kept}:" in " ".join(site.run("status", "--once").stdout.split())
+    assert f"docker cp {kept}:" in " ".join(site.run("status", "--once").stderr.split())
 
     # What the entry point generates again after a crash does not make the deployments ask.
     Events(site, random.Random(1)).crash()

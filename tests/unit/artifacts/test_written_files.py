@@ -69,18 +69,18 @@ async def test_later_start_may_change_only_the_files_that_no_request_has_changed
     folders = VersionFolders(tmp_path)
     running = await folders.serve({})
 
-    async def start(port: str) -> None:
+    async def start(port: str, visits: str) -> None:
         unchanged = await folders.manager.list_startup_files(running)
-        for name in ("nginx.conf", "orders.json"):
-            write_files(folders.root / running, {name: port})
+        for name, text in {"nginx.conf": port, "orders.json": port, "visits.json": visits}.items():
+            write_files(folders.root / running, {name: text})
             os.utime(folders.root / running / name, (2, 2))
-        folders.manager.record_ready(running, unchanged)
+        folders.manager.record_ready(running, unchanged, int(port))
         await folders.stop(running)
 
-    await start("8001")
+    await start("8001", "[]")
     write_files(folders.root / running, {"orders.json": "[1]"})
-    await start("8002")
-    assert (await folders.compare(running, [])).written == ("orders.json",)
+    await start("8002", "[1]")  # Another replica has served a request meanwhile.
+    assert (await folders.compare(running, [])).written == ("orders.json", "visits.json")
 
 
 async def test_files_of_any_other_kind_are_data(tmp_path: Path) -> None:
