@@ -58,7 +58,8 @@ class Site:
 
     def up(self, *options, **keys):
         lines = [f"{key} = {json.dumps(value)}" for key, value in (self.keys | keys).items()]
-        (self.directory / "lb.toml").write_text("\n".join([f"[service.{self.name}]", "web = true", *lines]))
+        tables = "[project]", f'name = "{self.name}"', f"[service.{self.name}]"
+        (self.directory / "lb.toml").write_text("\n".join([*tables, "web = true", *lines]))
         return self.run("up", *options)
 
     def deploy(self, *options):
@@ -231,11 +232,19 @@ def test_forget_asks_and_the_next_service_starts_empty(site):
     assert site.list_served() == set()
 
 
-def test_files_that_a_new_volume_has_taken_over_are_not_named(site):
+def test_volume_is_seeded_and_restored_beside_kept_containers(site):
     number = site.write()
     assert_succeeds(site.up(volume=[f"{site.name}-notes:/app/notes"]))
     site.wait_until_judged()
     assert (site.list_served(), site.list_named()) == ({number}, set())
+
+    backup = str(site.directory / "site.backup")
+    assert_succeeds(site.run("backup", backup))
+    site.write()
+    assert_succeeds(site.up(volume=[f"{site.name}-notes:/app/notes"], env=["RELEASE=next"]))
+    eventually(lambda: len(site.list_containers("-old-")) == 3, "kept containers mount the volume")
+    assert_succeeds(site.run("restore", backup, "--project", site.name, "--yes"))
+    assert site.list_served() == {number}
 
     assert_succeeds(site.run("down"))
     assert_succeeds(site.run("forget", site.name))

@@ -154,10 +154,11 @@ async def test_advised_volume_has_a_name_of_its_own() -> None:
     assert '["shop-data:/data", "shop-app-data:/app/data"]' in note["message"]
 
 
-@pytest.mark.parametrize(("contents", "asks"), [(SQLITE_HEADER + bytes(20_000), True), (b"text", False)])
-async def test_file_without_a_telling_name_is_judged_by_its_header(contents: bytes, asks: bool) -> None:
-    note = get_note(await inspect("/app/store", contents=contents))
-    assert ("cost" in note) is asks
+@pytest.mark.parametrize(("contents", "is_data"), [(SQLITE_HEADER + bytes(20_000), True), (b"text", False)])
+async def test_file_without_a_telling_name_is_judged_by_its_header(contents: bytes, is_data: bool) -> None:
+    reader = MemoryContainer({"/app/store": contents})
+    written = WrittenContainerFiles(reader, DETAILS, ContainerRules(), ready_at=WRITTEN_AT + 1)
+    assert (await written.inspect("shop-1", {})).has_data is is_data
 
 
 async def test_database_among_the_code_must_move() -> None:
@@ -265,11 +266,11 @@ async def test_anonymous_volume_counts_without_the_files_of_the_image() -> None:
     assert [str(file.path) for file in data.files] == ["/app/media/new.png"]
 
 
-def test_container_that_cannot_be_read_only_causes_a_warning() -> None:
+def test_container_that_cannot_be_read_counts_as_having_data() -> None:
     note = get_note(ContainerData("shop-1", problem="its node is a worker"))
 
     assert "its node is a worker" in note["message"]
-    assert "cost" not in note
+    assert "cost" in note
 
 
 @pytest.mark.parametrize(
