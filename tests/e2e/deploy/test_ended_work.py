@@ -142,6 +142,7 @@ def test_interrupted_move_says_whether_the_services_start_again(shop, tmp_path):
 
 @pytest.mark.wording
 def test_commands_explain_their_side_effects(shop):
+    shop.up()
     shop.run("scale", "quick=0")
     assert "0 replicas" in shop.run("restart", "quick")
 

@@ -55,7 +55,6 @@ def read_example():
         files["nginx.conf"] += "user root;\n"
 
     files["start.sh"] = files["start.sh"].replace("php-fpm8.2", php)
-    files["lb.toml"] += 'replicas = 1\nupdate-order = "start-first"\n'
     return files
 
 
