@@ -175,16 +175,20 @@ def read_notes(container):
 def test_no_acknowledged_write_disappears_in_random_events(site, seed):
     rng = random.Random(seed)
     events = Events(site, rng)
-    names = [name for name in vars(Events) if not name.startswith("_")]
+    moving = [events.replace_replica, events.down_and_up]
+    others = [events.crash, events.restart, events.shut_down, events.reboot, events.scale_up]
+    others += [events.scale_down_without_consent, events.deploy_without_consent]
+    others += [events.fail_to_deploy, events.deploy_with_consent]
     owed = set()
 
-    for name in rng.sample(names, len(names)):
+    for event in rng.sample([*moving, *others], len(moving) + len(others)):
+        name = event.__name__
         owed |= {site.write() for _ in site.lb.members()}
         served = site.list_served()
-        owed -= getattr(events, name)() or set()
+        owed -= event() or set()
 
         # Only the removal of a replica may move its writes from the site to a stopped container.
-        if name not in ("replace_replica", "down_and_up"):
+        if event not in moving:
             eventually(lambda due=served & owed: due <= site.list_served(), f"the writes survive {name}")
         eventually(
             lambda due=owed: due <= site.list_served().union(*map(read_notes, site.list_named())),

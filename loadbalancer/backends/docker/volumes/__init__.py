@@ -8,6 +8,7 @@ The modules, in reading order:
 - `writable_layer`: copies a replica's other files to that container.
 - `written_files`: finds the data that a container has written outside its named volumes.
 - `startup`: records when a container first became ready.
+- `data_copy`: copies only the data of a container that cannot start to a new one.
 - `named`: creates, finds and removes named volumes.
 - `directories`: copies whole directories of containers into a volume.
 - `seeding`: starts a new named volume with the replicas' files.
