@@ -12,6 +12,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.docker.balancer import DockerBalancer
+from tests.support.docker.engine import list_containers
 from tests.support.docker.user_project import BASE_IMAGE
 from tests.support.harness import CommandResult, loadbalancer
 from tests.support.shop_project import get, run_in
@@ -81,6 +82,9 @@ class Notes:
 def notes(fleet: str, tmp_path: Path, images: None) -> Iterator[Notes]:
     with DockerBalancer(fleet, replicas=1) as lb:
         yield Notes(lb, fleet, tmp_path)
+
+    if kept := list_containers(f"{fleet}.{fleet}"):
+        docker("rm", "--force", *kept)
 
     markers = docker(
         "volume", "ls", "--quiet", "--filter", f"label=loadbalancer.volume.fleet={fleet}.{fleet}"
@@ -184,7 +188,7 @@ def test_a_first_row_during_the_deployment_of_an_existing_volume_is_kept(notes: 
     assert_succeeds(result)
 
     container = notes.lb.wait_for(LogCode.CONTAINER_KEPT)["container"]
-    assert container in notes.run("status").stdout
+    assert container in notes.run("status").stderr
     assert "A /data/rows.db" in docker("diff", container)
 
 
@@ -204,7 +208,7 @@ def test_a_new_version_asks_about_the_data_of_a_replica_that_is_down(notes: Note
     assert_succeeds(notes.up(FAILS_WITH_ROWS))
     notes.add("1")
 
-    docker("kill", f"{notes.name}-1")
+    docker("kill", *list_containers(f"{notes.name}.{notes.name}"))
     notes.lb.wait_for(LogCode.REPLICA_DOWN, service=notes.name)
     read_advice(notes.up())
 

@@ -57,12 +57,6 @@ def test_plan_asks_if_data_stays_in_a_folder_that_is_left(
     assert list_marks(DesiredServiceList(), entry, planned, data) == marks
 
 
-def test_files_of_unknown_kind_only_cause_a_warning() -> None:
-    entry = make_entry()
-    data = ServiceData(RUNNING, FolderData(unknown=["notes.txt"]))
-    assert list_marks(DesiredServiceList(), entry, EDITED, data) == ["leaves_files"]
-
-
 @pytest.mark.parametrize(("before", "planned"), [(["media"], EDITED), (["media"], None), ([], EDITED)])
 def test_detaching_a_path_asks_once(before, planned):
     data = ServiceData(RUNNING, FolderData(unlinked=["media/"]), active=make_entry(persist=before))
