@@ -100,8 +100,12 @@ def _convert_2_to_3(state: Json, surroundings: Surroundings | None) -> None:
         state.pop(key, None)
     for key in ("controls", "persist"):
         state.get("change", {}).pop(key, None)
+
+    # These notes name the volumes in which a deployment has saved a replica's files.
     for record in state.get("deployments", ()):
-        record.pop("late_copies", None)  # These were messages, which the log has too.
+        if copies := record.pop("late_copies", None):
+            record["note"] = "; ".join(filter(None, [record.get("note"), *copies]))
+
     _join_configs(state, surroundings)
 
     # An entry such as `/admin` did not block `/admin.json`.

@@ -23,6 +23,11 @@ def test_format_1_shows_a_manual_rollback_by_its_reason(reason, cause):
     assert state["deployments"][0]["cause"] == cause
 
 
+def test_notes_about_saved_files_stay_with_their_deployment():
+    deployment = {"id": 1, "stage": "done", "old": 1, "new": 2, "note": "a", "late_copies": ["b", "c"]}
+    assert migrate(versions=VERSIONS, deployments=[deployment])["deployments"][0]["note"] == "a; b; c"
+
+
 def test_only_partial_settings_are_inherited():
     own = {"effective": {"hosts": ["shop"]}}
     state = migrate(settings={"1": {"is_partial": True}, "2": own, "3": "1"})
