@@ -42,7 +42,9 @@ async def check_stoppable(controllers: Controllers) -> list[str]:
         inspect_replicas(controller.service, controller.pool.replica_set.all_replicas, is_restart=True)
         for controller in controllers.values()
     ]
-    findings = [one for found in await asyncio.gather(*inspections) for one in check_containers(*found)]
+    findings = [
+        finding for found in await asyncio.gather(*inspections) for finding in check_containers(*found)
+    ]
 
     reject_data_loss(findings, "that would delete the data in a container")
     return [format_note(finding.to_note()) for finding in findings]

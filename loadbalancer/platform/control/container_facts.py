@@ -189,7 +189,11 @@ async def inspect_replicas(
     orders = replica_set.get_update_orders()
     inspections, stopped = [], set()
     for replica in replicas:
-        live = [one for one in replica.instances if one.id and one.phase is not InstancePhase.STOPPING]
+        live = [
+            instance
+            for instance in replica.instances
+            if instance.id and instance.phase is not InstancePhase.STOPPING
+        ]
         if replica.is_member and not live:
             stopped.add(replica.identity)
 

@@ -23,9 +23,8 @@ def plan_restart(service: Service, replica: Replica, instance: Instance) -> Unat
     if replica.is_worker:
         return UnattendedRestart(0.0 if has_stop_timeout(service, instance) else WORKER_STOP_SECONDS)
 
-    stops_first = instance.restarts_in_place or service.pool.replica_set.get_update_orders().stops_first(
-        replica
-    )
+    orders = service.pool.replica_set.get_update_orders()
+    stops_first = instance.restarts_in_place or orders.stops_first(replica)
     others_serve = any(
         other.is_in_rotation for other in service.pool.replica_set.replicas if other is not replica
     )

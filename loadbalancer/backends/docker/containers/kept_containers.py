@@ -148,8 +148,10 @@ class KeptContainers:
         ]
 
     def _list_newest_first(self, *markers: str) -> list[ContainerDetails]:
-        selected = [one for one in self._containers.values() if not markers or _is_marked(one, *markers)]
-        return sorted(selected, key=lambda one: one["State"].get("FinishedAt", ""), reverse=True)
+        selected = [
+            details for details in self._containers.values() if not markers or _is_marked(details, *markers)
+        ]
+        return sorted(selected, key=lambda details: details["State"].get("FinishedAt", ""), reverse=True)
 
     # Deletion
 

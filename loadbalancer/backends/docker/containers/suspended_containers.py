@@ -103,7 +103,9 @@ class SuspendedContainers:
 
     def list_failing(self) -> list[str]:
         """Return the replicas that can start neither in place nor with a copy of their data."""
-        return [one.identity.hostname for one in self._failing.values() if not one.serving_since]
+        return [
+            instance.identity.hostname for instance in self._failing.values() if not instance.serving_since
+        ]
 
     async def claim(self, instance: Instance, *, has_sibling: bool) -> Claim | None:
         """Wait until `instance` may start. Return where its files come from, or None if it starts without.
@@ -154,7 +156,10 @@ class SuspendedContainers:
         # load balancer, only the names tell which one that is.
         hostname = instance.identity.hostname
         candidates.sort(
-            key=lambda one: (-one[0].serving_since, rank_container(one[1]["Name"][1:], hostname, self._fleet))
+            key=lambda pair: (
+                -pair[0].serving_since,
+                rank_container(pair[1]["Name"][1:], hostname, self._fleet),
+            )
         )
         for previous, _ in candidates[1:]:
             await self.discard_instance(previous)

@@ -148,7 +148,8 @@ def observe_replicas(load_balancer: str, timeout: float) -> list[Container]:
     ids += [id for id, owner in kept if _strip_service(owner) == fleet and id not in ids]
     replicas = json.loads(run_docker("container", "inspect", *ids, timeout=timeout)) if ids else []
     return sorted(
-        (one for one in replicas if not has_marker(one["Name"], one["Id"], OLD_MARKER)), key=get_name
+        (replica for replica in replicas if not has_marker(replica["Name"], replica["Id"], OLD_MARKER)),
+        key=get_name,
     )
 
 

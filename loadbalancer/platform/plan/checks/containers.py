@@ -91,7 +91,9 @@ def check_containers(
     # Autoscaling keeps a container with data, so visitors miss it only if they can reach another replica.
     cost: Cost | None = "data" if settings.autoscaled_to != 1 else None
 
-    for problem, is_remote in {one.problem: one.is_remote for one in containers if one.problem}.items():
+    for problem, is_remote in {
+        container.problem: container.is_remote for container in containers if container.problem
+    }.items():
         message = f"cannot check for data {loss}: {problem}"
         yield Finding(Kind.LEAVES_FILES, service, message, cost=None if is_remote else cost)
 
