@@ -1,6 +1,7 @@
 """What a container has written outlasts whatever stops it."""
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -83,10 +84,9 @@ def test_status_names_the_command_that_starts_without_broken_data(lb: DockerBala
     write(lb, "broken.json")
     docker("kill", *lb.names)
     advice = f"loadbalancer restart --fresh {lb.names[0]}"
-    eventually(
-        lambda: advice in " ".join(loadbalancer("status", "--url", url_of(lb)).stdout.split()),
-        "status gives the advice",
-    )
+    lb.wait_for(LogCode.REPLICA_DOWN, 5)
+    status = loadbalancer("status", "--url", url_of(lb))
+    assert advice in status.stdout + status.stderr
 
     run(lb, *advice.split()[1:])
     assert not serves(lb, "broken.json")
@@ -108,8 +108,9 @@ def test_scale_brings_a_container_with_data_back_after_a_restart(fleet: str, ima
         assert serves(lb, "orders.json")
 
 
-def test_disposable_container_is_deleted(fleet: str, images: None) -> None:
-    with DockerBalancer(fleet, *STORING, "--disposable", "*", replicas=1) as lb:
+def test_disposable_container_is_deleted(fleet: str, images: None, tmp_path: Path) -> None:
+    (config := tmp_path / "lb.toml").write_text('disposable = "*"')
+    with DockerBalancer(fleet, *STORING, "--config", str(config), replicas=1) as lb:
         write(lb, "orders.json")
         crash(lb)
         assert not serves(lb, "orders.json")

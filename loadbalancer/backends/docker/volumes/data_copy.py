@@ -9,7 +9,7 @@ from typing import IO
 
 from aiodocker import Docker
 
-from loadbalancer.artifacts.folders.file_kinds import JOURNAL_SUFFIXES
+from loadbalancer.artifacts.folders.file_kinds import JOURNAL_SUFFIXES, is_cache_directory
 from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.engine_types import ContainerDetails
 from loadbalancer.backends.docker.volumes.writable_layer import list_changes, select_paths
@@ -53,11 +53,12 @@ def _select_data(files: Collection[WrittenFile], changed: Iterable[str]) -> set[
 
     # A database may keep its latest writes in a file that looks like a log.
     directories = {file.directory for file in files}
-    wanted.update(
-        path
-        for path in changed
-        if not (path.endswith(".pid") or directories.isdisjoint(PurePath(path).parents))
-    )
+    for path in map(PurePath, changed):
+        directory = next((parent for parent in path.parents if parent in directories), None)
+        if directory is not None and path.suffix != ".pid":
+            is_cached = any(map(is_cache_directory, path.relative_to(directory).parts))
+            wanted.update(() if is_cached else [str(path)])
+
     return wanted | {str(parent) for path in wanted for parent in PurePath(path).parents}
 
 
