@@ -19,6 +19,7 @@ import re
 from collections import ChainMap
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import reduce
 
 from loadbalancer.config.values.masked_names import is_base64_line, is_full_base64_line
 from loadbalancer.config.values.validators import RESERVED_VARIABLES, is_variable_name
@@ -50,7 +51,7 @@ _NO_ASSIGNMENT = (
 MAX_BRACE_DEPTH = 16
 """How deep braces may be nested in a default value, as in `${A:-${B:-{}}}`."""
 
-_BALANCED = r"(?:[^{}]|\{" * MAX_BRACE_DEPTH + r"[^{}]*+" + r"\})*+" * MAX_BRACE_DEPTH
+_BALANCED = reduce(lambda inner, _: rf"(?>[^{{}}]|\{{{inner}\}})*+", range(MAX_BRACE_DEPTH), r"[^{}]*+")
 _REFERENCE = rf"""
     \$(?:
         (?P<dollar>\$)

@@ -24,7 +24,7 @@ _LEXEME = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 _GAP_OR_WORD = re.compile(
-    rf"(?P<gap>(?:[ \t\r\n] | \\\n | \#[^\n]*)++) | (?:{_LEXEME.pattern})+", re.VERBOSE | re.DOTALL
+    rf"(?P<gap>(?>[ \t\r\n] | \\\n | \#[^\n]*)++) | (?:{_LEXEME.pattern})+", re.VERBOSE | re.DOTALL
 )
 """A gap consists of spaces, line breaks and comments. An operator is a word, or a part of one."""
 
