@@ -42,6 +42,7 @@ def serving_status(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a deployment, the client asks whether the service serves."""
     monkeypatch.setattr(AdminClient, "get_status", lambda client, **options: make_status("default"))
     monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": []})
+    monkeypatch.setattr(AdminClient, "list_processes", lambda client: {"processes": []})
 
 
 def test_bare_variable_is_inherited_or_unset(

@@ -10,13 +10,13 @@ from loadbalancer.cli.errors import CommandError
 
 
 @pytest.mark.parametrize("step", ["observe_replicas", "run_docker"])
-def test_a_failed_check_is_only_a_warning(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
+def test_a_failed_check_needs_consent(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
     replica = {"Id": "1", "Name": "/notes-1", "Mounts": [], "Config": {}}
     monkeypatch.setattr(discarded_files, "observe_replicas", Mock(return_value=[replica]))
     monkeypatch.setattr(discarded_files, step, Mock(side_effect=CommandError("the disk is full")))
 
     (note,) = discarded_files.check_load_balancer("docker://shop-notes-1")
-    assert "cost" not in note
+    assert note["cost"] == "data"
     assert "the disk is full" in note["message"]
 
 

@@ -24,6 +24,7 @@ from tests.support.cli.responses import (
     make_deployment,
     make_history,
     make_rollback,
+    make_row,
     make_status,
 )
 from tests.support.harness import loadbalancer
@@ -34,7 +35,7 @@ RESPONSE = {
     **make_deployment("done", 3),
     "N": 3,
     "replicas": ["a b"],
-    "processes": [{"name": "web", "replicas": [{"hostname": "a b", "state": "up", "weight": 1}]}],
+    "processes": [{"name": "web", "replicas": [make_row("a b", 0)]}],
     "services": [],
     "certificates": [],
     **make_applied({"service": "api", "action": "update", "keys": ["image"]}, after_restart=["port", "via"]),
@@ -88,6 +89,7 @@ def call(monkeypatch: pytest.MonkeyPatch) -> Iterator[mock.Mock]:
     monkeypatch.setattr(AdminClient, "get_status", get_status)
     monkeypatch.setattr(AdminClient, "_fetch_notes", lambda *_: [])
     monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": []})
+    monkeypatch.setattr(AdminClient, "list_processes", lambda client: RESPONSE)
 
     def respond(client, method, path, *_, **__):
         return RESPONSE["processes"][0] if path == "/lb/replicas" else mock.DEFAULT

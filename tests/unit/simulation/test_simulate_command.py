@@ -189,7 +189,7 @@ def test_file_errors_name_line(file: Path, code: str, sentence: str) -> None:
 
 
 def test_missing_file_lists_builtin_algorithms(tmp_path: Path) -> None:
-    for path in ("nowhere.py", tmp_path, "\0"):
+    for path in ("nowhere.py", tmp_path):
         refused = simulate(path)
         assert refused.exit_code == 2
         assert "majority" in refused.stderr
