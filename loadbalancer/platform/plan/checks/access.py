@@ -11,6 +11,7 @@ from fnmatch import fnmatchcase
 
 from loadbalancer.api.commands import Command
 from loadbalancer.api.findings import Finding, Kind
+from loadbalancer.api.problems import Remedy
 from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.config.published_directories import contains_own_code
 from loadbalancer.config.service_spec import ServiceSpec
@@ -86,7 +87,9 @@ def check_deployment(plan: ChangePlan) -> Iterator[Finding]:
             text = (
                 f"this version would serve without {keys}, because the change that adds it is not in effect"
             )
-            remedy = f"to deploy both, repeat that `{Command('up' if service.entry.project else 'apply')}`"
+            remedy = Remedy(
+                "to deploy both, repeat that", Command("up" if service.entry.project else "apply")
+            )
             yield _make_finding(plan, name, text, [remedy])
 
 
