@@ -197,7 +197,7 @@ def test_examples_work_in_order(tmp_path: Path) -> None:
 
     with checkout.serve("make run", replicas=3):
         check_benchmark(run_make_load(port))
-    with checkout.serve("loadbalancer serve --empty", replicas=3):
+    with checkout.serve("loadbalancer serve --empty", replicas=1):
         assert request(port, "GET", "/").body == b"Version 1\n", "no example discards a deployment"
 
 
