@@ -46,6 +46,7 @@ OUTCOMES = {
     "watch": (Outcome.RESUMED, "instance of Server-N"),
     "run_heartbeats": (Outcome.RESUMED, "instance of Server-N"),
     "next_heartbeat": (Outcome.RESUMED, "instance of Server-N"),
+    "run_data_checks": (Outcome.RESUMED, "instance of Server-N"),
     "run_probations": (Outcome.RESUMED, "instance of Server-N"),
     "run_slow_starts": (Outcome.RESUMED, "instance of Server-N"),
     "run_ejections": (Outcome.RESUMED, "instance of Server-N"),
