@@ -388,10 +388,12 @@ async def test_page_check_does_not_wait_if_the_old_page_decides_nothing(status):
 # Where the two must not overlap
 
 
-@pytest.mark.parametrize(("replicas", "versions"), [(1, [1, 2]), (3, [2])])
-async def test_old_version_starts_only_if_it_gets_its_anonymous_volumes(replicas, versions):
+@pytest.mark.parametrize(
+    ("replicas", "start_first", "versions"), [(1, ["web"], [1, 2]), (1, [], [2]), (3, ["web"], [2])]
+)
+async def test_old_version_starts_only_if_it_may_share_its_anonymous_volumes(replicas, start_first, versions):
     backend = BootingBackend(anonymous_volumes=("/data",))
-    async with deploying(backend, replicas=replicas):
+    async with deploying(backend, replicas=replicas, start_first=frozenset(start_first)):
         kill(backend, 1)
         await advance_time(HEAD_START + 1)
         assert backend.list_versions() == versions
