@@ -220,6 +220,17 @@ def test_only_data_without_consent_accumulates(site):
     assert site.list_named() == set()
 
 
+def test_rollback_says_that_the_kept_container_is_back(site):
+    number = site.write()
+    assert_succeeds(site.deploy("--yes"))
+    eventually(lambda: site.list_containers("-old-"), "the container has left")
+
+    result = site.run("rollback")
+    assert_succeeds(result)
+    assert "with its data" in result.stdout + result.stderr
+    assert site.list_served() == {number}
+
+
 def test_forget_asks_and_the_next_service_starts_empty(site):
     site.write()
     assert_succeeds(site.run("down", "--yes"))
