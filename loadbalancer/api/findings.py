@@ -22,7 +22,7 @@ class Kind(Enum):
     LEAVES_FILES = auto()
     """Files outside the declared data stay behind with their folder or container."""
     DELETES_FILES = auto()
-    """Data outside the volumes is deleted with its container."""
+    """Data outside the volumes leaves the site with its container, and may be deleted with it."""
     SHARES_DATA = auto()
     SEEDS_DATA = auto()
 

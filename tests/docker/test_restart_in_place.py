@@ -69,6 +69,17 @@ def test_container_without_data_is_replaced_by_a_restart_and_after_a_relapse(lb:
     assert lb.container_ids() != second
 
 
+def test_container_without_data_gives_way_if_it_cannot_start_twice(fleet: str, images: None) -> None:
+    with DockerBalancer(fleet, *STORING, "--update-order", "stop-first", replicas=1) as lb:
+        write(lb, "server.pid")
+        run(lb, "restart")
+        lb.assert_not_logged(LogCode.REPLICA_DOWN)
+
+        write(lb, "server.pid")
+        crash(lb)
+        assert not serves(lb, "server.pid")
+
+
 def test_copy_of_the_data_starts_without_a_stale_pid_file(lb: DockerBalancer) -> None:
     data = ("orders.json", "shop.db", "shop.db-wal", "store/CURRENT", "store/000003.log")
     write(lb, *data, "server.pid", "cache/index.json")

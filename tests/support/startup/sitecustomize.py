@@ -6,6 +6,7 @@ and the releases since 1.0.2. Replicas run it too, but import none of the module
 
 import os
 import sys
+from importlib import import_module
 from importlib.machinery import PathFinder
 
 TOLERANT_TIMEOUTS = {"heartbeat_timeout": 5.0, "connect_timeout": 10.0}
@@ -26,6 +27,11 @@ def _change_defaults(module):
         for name in TOLERANT_TIMEOUTS.keys() & model.model_fields:
             model.model_fields[name].default = TOLERANT_TIMEOUTS[name]
         model.model_rebuild(force=True)
+
+
+def _wait_for_inspections(module):
+    """Let a stopped container wait for its inspection, which takes many seconds on a busy machine."""
+    module.RESTART_DELAY_SECONDS = None
 
 
 def _report_written_log(module):
@@ -64,6 +70,7 @@ def _report_written_log(module):
 
 
 _CHANGES = {
+    "loadbalancer.backends.docker.volumes.startup": _wait_for_inspections,
     "loadbalancer.config.options.operation": _change_defaults,
     "loadbalancer.config.options.requests": _change_defaults,
     "loadbalancer.config.options.service_options": _change_defaults,
@@ -92,7 +99,7 @@ class _ChangingFinder:
 def install():
     """Change the modules at once, in a child of the fork server, which has imported them already."""
     for name, change in _CHANGES.items():
-        change(sys.modules[name])
+        change(import_module(name))
     sys.modules["loadbalancer.config.options.group"]._get_defaults.cache_clear()
 
 

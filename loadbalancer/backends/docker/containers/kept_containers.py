@@ -94,6 +94,12 @@ class KeptContainers:
         rules = ContainerRules(self._get_disposable(), anonymous)
         return await self._startups.inspect(self._docker, container_id, "", rules, uses_own_name=True)
 
+    async def find_data_to_copy(self, container_id: str) -> ContainerData:
+        """Like `find_data`, but it reuses the inspection that has preceded a failed start."""
+        if await self._startups.was_empty(container_id):
+            return ContainerData("")
+        return await self.find_data(container_id)
+
     def adopt(self, details: ContainerDetails) -> None:
         """Take over a container that an earlier run has kept."""
         self._containers[details["Id"]] = details

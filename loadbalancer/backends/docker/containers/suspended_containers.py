@@ -23,9 +23,10 @@ from loadbalancer.backends.docker.client import engine_call, find_container, rem
 from loadbalancer.backends.docker.containers.config import LABEL_FLEET
 from loadbalancer.backends.docker.containers.kept_containers import KeptContainers
 from loadbalancer.backends.docker.containers.names import (
+    NEXT_MARKER,
     STOPPED_MARKER,
-    candidate_names,
     mark_container,
+    parse_role,
     rank_container,
 )
 from loadbalancer.backends.docker.containers.watcher import is_running
@@ -89,7 +90,10 @@ class SuspendedContainers:
             uptime = asyncio.get_running_loop().time() - instance.serving_since
             has_relapsed = instance.failure and self._attempts[instance.id] and uptime < RELAPSE_SECONDS
             self._reset_attempts(instance.id)
-            if has_relapsed and not is_stopped_by_user:
+
+            # A planned restart owes a container without data a new one, even if it has had to stop first.
+            is_replaceable = not (instance.failure or instance.restarts_in_place)
+            if is_replaceable or (has_relapsed and not is_stopped_by_user):
                 self._attempts[instance.id] = 1
         if is_stopped_by_user:
             self._stopped_by_user[instance.identity] = instance
@@ -129,7 +133,7 @@ class SuspendedContainers:
         if not failures or instance.version.spec.compose_service is not None:
             return Claim(details)
 
-        data = await run_with_helpers(self._kept.find_data(details["Id"]), _extend_start(instance))
+        data = await run_with_helpers(self._kept.find_data_to_copy(details["Id"]), _extend_start(instance))
         if failures > STARTS_BEFORE_COPY and data.has_data:
             self._failing[details["Id"]] = instance
 
@@ -153,8 +157,9 @@ class SuspendedContainers:
                 await self.discard_instance(previous)
 
         # The container that has served last has the files that visitors have seen. After a restart of the
-        # load balancer, only the names tell which one that is.
+        # load balancer, only the names and the times of the exits tell which one that is.
         hostname = instance.identity.hostname
+        candidates.sort(key=lambda pair: pair[1]["State"].get("FinishedAt", ""), reverse=True)
         candidates.sort(
             key=lambda pair: (
                 -pair[0].serving_since,
@@ -214,8 +219,12 @@ class SuspendedContainers:
             async with engine_call("rename the stopped replicas"):
                 for previous in self._select(None):
                     details = None if previous.is_compose else await find_container(self._docker, previous.id)
-                    names = candidate_names(previous.identity.hostname, self._fleet)
-                    if details and details["Name"][1:] in names and not is_running(details):
+                    if details is None or is_running(details):
+                        continue
+
+                    # A successor may have served before it could get the hostname.
+                    role = parse_role(details["Name"][1:], previous.identity.hostname, self._fleet)
+                    if role == "" or (role == NEXT_MARKER and previous.serving_since):
                         await mark_container(self._docker, details, STOPPED_MARKER)
 
     async def inspect_first_web_replica(self) -> ContainerDetails | None:

@@ -24,7 +24,7 @@ from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.tasks import BackgroundTasks
 
 RESTART_DELAY_SECONDS = 5.0
-"""How long a stopped container waits to be inspected. After that, it counts as having data."""
+"""How long a stopped container waits to be inspected. After that, what it generates again counts as data."""
 
 
 class StartupTracker:
@@ -37,7 +37,14 @@ class StartupTracker:
         self._ready_times: dict[str, float] = {}
         """The Unix times that no marker has yet, by container ID. That of a starting one is infinite."""
         self._with_data: set[str] = set()
-        self.tasks = BackgroundTasks()
+        self._last_inspections: dict[str, asyncio.Task[ContainerData]] = {}
+        """The inspection of each container that is starting again, until it is ready."""
+        self._inspection_tasks = BackgroundTasks()
+        self._marker_tasks = BackgroundTasks()
+
+    async def close(self) -> None:
+        await self._inspection_tasks.cancel()
+        await self._marker_tasks.join()
 
     def begin(self, container_id: str) -> None:
         """Record that a new container is starting."""
@@ -49,21 +56,28 @@ class StartupTracker:
             return
 
         # A file that is disposable today must not pass for a generated one once that key has been edited.
-        with suppress(TimeoutError):
-            async with asyncio.timeout(RESTART_DELAY_SECONDS):
-                if not (
-                    await self.inspect(docker, container_id, container_id[:12], ContainerRules())
-                ).has_data:
-                    self.begin(container_id)
+        inspection = self.inspect(docker, container_id, container_id[:12], ContainerRules())
+        self._last_inspections[container_id] = self._inspection_tasks.start(inspection, "restart inspection")
+        if await self.was_empty(container_id, RESTART_DELAY_SECONDS):
+            self.begin(container_id)
+
+    async def was_empty(self, container_id: str, timeout: float | None = None) -> bool:
+        """Return whether `begin_again` has found no data in a container that has not been ready since."""
+        if (inspection := self._last_inspections.get(container_id)) is None:
+            return False
+        await asyncio.wait({inspection}, timeout=timeout)
+        return inspection.done() and not (inspection.cancelled() or inspection.result().has_data)
 
     def record_ready(self, docker: Docker, container_id: str) -> None:
+        self._last_inspections.pop(container_id, None)
         if self._ready_times.get(container_id) == math.inf:
             ready_at = self._ready_times[container_id] = wall_time() - FILE_TIME_LAG_SECONDS
-            self.tasks.start(self._write_marker(docker, container_id, ready_at), "ready marker")
+            self._marker_tasks.start(self._write_marker(docker, container_id, ready_at), "ready marker")
 
     def forget(self, container_id: str) -> None:
         self._ready_times.pop(container_id, None)
         self._with_data.discard(container_id)
+        self._last_inspections.pop(container_id, None)
 
     async def inspect(
         self,
