@@ -60,13 +60,13 @@ class RequestIdGenerator:
         """
         self._creates_spans = spans
 
-    def propagate(self, head: bytes) -> tuple[bytes, str, bytes]:
-        """Return three values: the head without its incoming ID headers, the request ID, and the ID header
-        lines that end the upstream head.
+    def propagate(self, head: bytes, has_traceparent: bool) -> tuple[bytes, str, bytes, bool]:
+        """Return four values: the head without its incoming ID headers, the request ID, the ID header lines
+        that end the upstream head, and whether the request ID is the client's.
         """
         generated_id, suffix = next(self.generated)
-        client_id = next(filter(None, get_header_values(head, b"x-request-id")), b"")
-        trace = get_incoming_traceparent(head)
+        client_id = _find_client_id(head)
+        trace = get_incoming_traceparent(head) if has_traceparent else b""
         head = (_REPLACED_ID_LINES if trace else _ALL_ID_LINES).remove_from(head)
         if trace and self._creates_spans and trace[54] in SAMPLED_FLAG_DIGITS:
             trace = b"00-%b-%b-%02x" % (
@@ -78,10 +78,18 @@ class RequestIdGenerator:
         trace = trace or get_outgoing_traceparent(suffix)
         end = b"traceparent: %b\r\n\r\n" % trace if trace else b"\r\n"
         if not client_id:
-            return head, generated_id, b"x-request-id: %b\r\n%b" % (generated_id.encode(), end)
+            return head, generated_id, b"x-request-id: %b\r\n%b" % (generated_id.encode(), end), False
 
         lines = b"x-request-id: %b\r\nx-lb-request-id: %b\r\n%b" % (client_id, generated_id.encode(), end)
-        return head, client_id.decode("latin-1"), lines
+        return head, client_id.decode("latin-1"), lines, True
+
+
+def _find_client_id(head: bytes) -> bytes:
+    """Return the first `X-Request-Id` that is not empty, or empty bytes if there is none."""
+    for value in get_header_values(head, b"x-request-id"):
+        if value:
+            return value
+    return b""
 
 
 def get_incoming_traceparent(head: bytes) -> bytes:
@@ -104,14 +112,14 @@ def _generate_ids(rng: random.Random, sample: float, starts_traces: bool) -> Ite
     limit = b"%016x" % round(sample * (1 << 64))
     while True:
         traces = hexlify(rng.randbytes(16 * ID_BATCH_SIZE))
-        spans = hexlify(rng.randbytes(8 * ID_BATCH_SIZE))
+        spans = rng.randbytes(8 * ID_BATCH_SIZE)
         for index in range(ID_BATCH_SIZE):
             trace = traces[32 * index : 32 * index + 32]
             if not starts_traces:
                 yield trace.decode(), b"x-request-id: %b\r\n\r\n" % trace
                 continue
 
-            span = spans[16 * index : 16 * index + 16]
+            span = hexlify(spans[8 * index : 8 * index + 8])
             flags = b"01" if sample >= 1 or trace[16:] < limit else b"00"
             lines = b"x-request-id: %b\r\ntraceparent: 00-%b-%b-%b\r\n\r\n" % (trace, trace, span, flags)
             yield trace.decode(), lines

@@ -9,7 +9,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from loadbalancer.errors import LoadBalancerError
-from loadbalancer.proxy.message.raw_head import parse_headers
+from loadbalancer.proxy.message.raw_head import get_header_values, parse_headers
 from loadbalancer.proxy.message.request import ProxyRequest, RequestReader
 from loadbalancer.proxy.message.response import ResponseFastPath
 from loadbalancer.routing.keys import KeyRule, key_finder
@@ -97,8 +97,24 @@ def test_common_requests_use_fast_path(packet: bytes) -> None:
     assert RequestReader(make_peer(), LIMITS, IDS).read_fast_path(packet) is not None
 
 
+def test_request_id_stays_on_fast_path() -> None:
+    reader = RequestReader(make_peer(), LIMITS, IDS)
+    for lines, client_id in [
+        (b"A: 1", None),
+        (b"X-Request-Id: ada", "ada"),
+        (b"x-request-id:  bob ", "bob"),
+        (b"X-Request-Id-2: ada", None),
+        (b"X-Request-ID:\r\nX-Request-Id: eve\r\nX-Request-Id: ada", "eve"),
+        (b"X-Request-Id:", None),
+    ]:
+        request = reader.read_fast_path(GET % lines)
+        assert request is not None
+        assert (request.request_id if request.has_client_id else None) == client_id
+        assert get_header_values(request.outgoing, b"x-request-id") == [request.request_id.encode()]
+
+
 @pytest.mark.timeout(60)
-@pytest.mark.parametrize("name", [b"Accept", b"Cookie", b"Content-Type", b"Content-Length", b"Date", b"B"])
+@pytest.mark.parametrize("name", b"Accept Cookie Content-Type Content-Length Date X-Request-Id B".split())
 def test_fast_path_does_not_backtrack(name: bytes) -> None:
     """Backtracking would take exponential time if a line could match in two ways."""
     for value in (b"1", b"text/html"):
