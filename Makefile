@@ -18,13 +18,13 @@ PYTEST_PARALLEL = $(PYTEST) -n $(TEST_PROCESSES) --dist loadscope
 # Tests that ARGS names run whatever their tier.
 MAIN_TIER = $(if $(filter tests/%,$(ARGS)),,--main-tier)
 DATA_PATH_TOPICS := http1 http2 http3 grpc websocket compression tls workers static_files skew_protection external_servers connection_fairness
-DATA_PATH_TOPICS += buffering whole_or_error hedges
-DATA_PATH_TESTS := tests/unit/proxy tests/unit/net tests/unit/routing/test_ring_lookup.py
+DATA_PATH_TOPICS += buffering whole_or_error hedges custom_policy custom_ring
+DATA_PATH_TESTS := tests/unit/proxy tests/unit/net tests/unit/routing
 DATA_PATH_TESTS += $(wildcard $(patsubst %,tests/e2e/*/test_%.py,$(DATA_PATH_TOPICS)))
 # The two builds parse heads with different code, so CI runs these tests in both.
 PARSER_TESTS := tests/e2e/protocols/test_framing.py tests/e2e/protocols/test_differential_peers.py
 # The tests of the compiled build run beside it, so that they do not import the sources.
-FILES_FOR_TESTS := server analysis tests tools conftest.py pyproject.toml
+FILES_FOR_TESTS := server analysis docs tests tools conftest.py pyproject.toml
 # uv installs much faster than pip. If it is not on the PATH, it is installed into the virtual environment first.
 # Its absolute path would not do, because make splits a path at spaces.
 LOCAL_UV := $(shell uv=$$(command -v uv) && [ ! "$$uv" -ef $(BIN)/uv ] || echo $(BIN)/uv)

@@ -24,7 +24,6 @@ The modules, in reading order:
 - `policies`: the load balancing policies.
 - `policy_table`: the names and properties of the policies.
 - `policy_file`: a custom policy from a user's function.
-- `ring_lookup`: a compiled shortcut for consistent hashing.
 - `draws`: random sampling of upstreams.
 - `latency_policies`: peak EWMA and Prequal.
 - `latency`: the latency estimators for those two policies.

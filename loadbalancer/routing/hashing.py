@@ -22,22 +22,24 @@ PAIR_SEED: Final = 2
 balance measurements in the `ring` module's docstring.
 """
 
-_pack_pair = struct.Struct("<II").pack
+_xxh3: Final = xxh3_64_intdigest  # mypyc would look up the original on each use.
+_pack_pair: Final = struct.Struct("<II").pack
 
 
 def hash_text(key: str) -> int:
     """Hash a key for the `default` ring: the 64-bit XXH3 hash, with seed 0, of its UTF-8 bytes."""
     try:
-        return xxh3_64_intdigest(key.encode())
+        data = key.encode()
     except UnicodeEncodeError:  # This is rare, and passing the error handler on every call is slower.
-        return xxh3_64_intdigest(key.encode("utf-8", "surrogatepass"))
+        data = key.encode("utf-8", "surrogatepass")
+    return _xxh3(data)
 
 
 def hash_pair(i: int, j: int) -> int:
     """Hash two integers, to shuffle the members of the `default` ring. The result is the 64-bit XXH3 hash,
     with seed 2, of i and j as 32-bit little-endian values.
     """
-    return xxh3_64_intdigest(_pack_pair(i, j), PAIR_SEED)
+    return _xxh3(_pack_pair(i, j), PAIR_SEED)
 
 
 def key_number(key: str) -> int:

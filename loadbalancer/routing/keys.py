@@ -11,12 +11,15 @@ from dataclasses import dataclass
 from typing import Literal, get_args
 from urllib.parse import unquote_to_bytes
 
+from mypy_extensions import mypyc_attr
+
 Headers = Sequence[tuple[bytes, bytes]]
 """Request headers with lowercase names."""
 
 _Source = Literal["request-id", "client-ip", "path", "header", "cookie", "query"]
 
 
+@mypyc_attr(native_class=False)
 class ClientKey(str):
     """A key that comes from the request, as opposed to a random ID that the load balancer has generated.
 
@@ -27,6 +30,7 @@ class ClientKey(str):
     __slots__ = ()
 
 
+@mypyc_attr(native_class=False)
 class RequestIdKey(ClientKey):
     """An `X-Request-Id` from the client. A proxy in front may give each request a new one, so such a key
     leaves a replica that fails all keys, without waiting for its ejection.
@@ -35,6 +39,7 @@ class RequestIdKey(ClientKey):
     __slots__ = ()
 
 
+@mypyc_attr(native_class=False)
 class RandomKey(str):
     """An ID that the load balancer has generated. It never recurs, so any replica is as good as its owner."""
 

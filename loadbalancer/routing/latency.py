@@ -8,32 +8,32 @@ import math
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
 
 Clock = Callable[[], float]
 """Returns the time in seconds since an arbitrary origin."""
 
-DECAY = 10.0
+DECAY: Final = 10.0
 """Time constant, in seconds, with which the `PeakEwma` estimate decays toward 0 while no responses arrive.
 The value is Finagle's default.
 """
 
-SETTLING = 0.5
+SETTLING: Final = 0.5
 """Time constant, in seconds, with which the `PeakEwma` estimate falls toward the latency of new responses.
 
 Finagle uses `DECAY` here too. With that value, a brief stall of the machine makes all upstreams look slow for
 seconds, so that the really slow ones get requests as well.
 """
 
-REMEMBERED = 16
+REMEMBERED: Final = 16
 """Number of samples that `RecentLatency` retains."""
 
-FORGOTTEN_AFTER = 10.0
+FORGOTTEN_AFTER: Final = 10.0
 """Seconds after which `RecentLatency` ignores a sample. An idle upstream without recent samples counts as
 fast, so that it gets a request again.
 """
 
-NEAR = 4
+NEAR: Final = 4
 """`RecentLatency` estimates the latency as the median of this many samples: those whose in-flight count is
 closest to the current one.
 """

@@ -6,40 +6,40 @@ from collections import deque
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from loadbalancer.routing.draws import draw, draw_two
 from loadbalancer.routing.latency import Clock, PeakEwma, RecentLatency
 from loadbalancer.routing.steering import Steering
 from loadbalancer.routing.upstream import Upstream
 
-UNKNOWN = 1e6
+UNKNOWN: Final = 1e6
 """The latency, in seconds, that peak EWMA assumes for an upstream that has requests in flight but has never
 responded. The huge value makes the policy prefer any other upstream.
 """
 
-MAX_BACKGROUND_FACTOR = 2
+MAX_BACKGROUND_FACTOR: Final = 2
 """The highest factor by which background requests raise the cost of an upstream in peak EWMA."""
 
-PROBES = 3
+PROBES: Final = 3
 """Number of random upstreams whose load and latency Prequal samples ("probes") for each request."""
 
-POOL = 16
+POOL: Final = 16
 """Maximum number of probes, which are samples of an upstream's load and latency, that Prequal keeps."""
 
-PROBE_AGE = 1.0
+PROBE_AGE: Final = 1.0
 """Seconds after which Prequal discards a probe (a sample of an upstream's load and latency)."""
 
-USES = 3
+USES: Final = 3
 """Number of times that Prequal may pick an upstream on the basis of one probe before it discards the probe.
 """
 
-HOT = 0.84
+HOT: Final = 0.84
 """Prequal treats an upstream as heavily loaded ("hot") if its in-flight count is above this quantile of
 recent probes.
 """
 
-REMEMBERED = 64
+REMEMBERED: Final = 64
 """The number of recent probes from which the `HOT` quantile is computed."""
 
 
@@ -130,8 +130,8 @@ class _Probe:
     uses: int = USES
 
 
-_BY_LATENCY = attrgetter("latency", "in_flight")
-_BY_LOAD = attrgetter("in_flight", "latency")
+_BY_LATENCY: Final = attrgetter("latency", "in_flight")
+_BY_LOAD: Final = attrgetter("in_flight", "latency")
 
 
 class Prequal:

@@ -28,9 +28,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
 from itertools import compress
-from mmap import mmap
+from mmap import ACCESS_COPY, mmap
 from types import MappingProxyType
 from typing import Final
+
+from mypy_extensions import mypyc_attr
 
 from loadbalancer.routing import hashing
 from loadbalancer.routing.own_ring import OwnRing, get_probing
@@ -50,6 +52,7 @@ MAX_NUMBER: Final = (1 << 16) - 1
 """The largest number that can identify a member of a ring."""
 
 _MARK: Final = bytes([HELD])
+_DEFAULT_HASH: Final = hashing.hash_text
 
 
 class RingFullError(ValueError):
@@ -115,7 +118,8 @@ def capacity(preset_name: str | OwnRing) -> int:
     return preset_of(preset_name).capacity
 
 
-@dataclass(frozen=True, slots=True, weakref_slot=True)
+@mypyc_attr(weakrefs=True)
+@dataclass(frozen=True)
 class Ring:
     """A consistent hash ring with a fixed set of members. Create one with `Ring.build`."""
 
@@ -198,16 +202,18 @@ class Ring:
         Raises:
             IndexError: The ring has no members.
         """
-        preset = self.preset
-        hash_key = preset.hash_key
-        slot = hash_key(key) % preset.slots
+        slot = self.slot_of(key)
 
         # `_owners` has 0 for a free slot, unless an earlier search has cached the result there.
         return self._owners[slot] or self._search(slot)
 
     def slot_of(self, key: str) -> int:
         """Return the index of the ring slot that a key hashes to."""
-        return self.preset.hash_key(key) % self.slots
+        preset = self.preset
+
+        # Compiled, the call by name is direct.
+        digest = hashing.hash_text(key) if preset.hash_key is _DEFAULT_HASH else preset.hash_key(key)
+        return digest % preset.slots
 
     def walk(self, key: str) -> Iterator[int]:
         """Yield each member's number once, in clockwise order from the key, starting with the key's owner."""
@@ -315,7 +321,5 @@ def preset_of(name: str | OwnRing) -> RingPreset:
 
 @functools.lru_cache(maxsize=16)
 def _empty_ring(preset: RingPreset, probing: Probing) -> Ring:
-    """Return a ring without members. The result is cached because even an empty ring takes one byte per slot,
-    and every service that is scaled to zero needs one.
-    """
-    return Ring(preset, probing, (), bytearray(preset.slots), bytearray())
+    """Return a ring without members. Its slots are never written, so mapped pages take no memory."""
+    return Ring(preset, probing, (), mmap(-1, preset.slots, access=ACCESS_COPY), bytearray())

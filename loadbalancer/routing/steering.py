@@ -58,7 +58,7 @@ class Steering:
         background_cost: float = BACKGROUND_COST,
     ) -> None:
         self._upstreams = tuple(upstreams)
-        self._weights = weights or {}
+        self._weights = dict(weights or {})
         self._background_cost = background_cost
         self.is_enabled = len(set(map(attrgetter("version"), upstreams))) == 1
         """False while versions differ. A bad canary must get its share, or it would pass unnoticed."""
@@ -71,10 +71,12 @@ class Steering:
     def get_relative_load(self, upstream: Upstream, added: int = 0) -> float:
         """Return the load for each unit of an upstream's weight and share, with `added` further requests."""
         load = self.get_load(upstream) + added + upstream.background * self._background_cost
-        capacity = self._weights.get(upstream.number, 1) * upstream.share
+        capacity = upstream.share
+        if self._weights:
+            capacity *= self._weights.get(upstream.number, 1)
 
         # It is for the snapshot to pass over an upstream without any capacity.
-        return load / (capacity or 1)
+        return load / (capacity or 1.0)
 
     def get_penalty(self, upstream: Upstream) -> int:
         """Return how many requests that have ended badly still count as load."""

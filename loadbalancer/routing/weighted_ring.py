@@ -32,7 +32,7 @@ SAMPLES_PER_BLOCK: Final = 200
 _MARK: Final = bytes([HELD])
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class WeightedRing(Ring):
     """A ring whose members own keys in proportion to their weights. Create one with `apply_weights`."""
 

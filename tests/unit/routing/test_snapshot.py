@@ -114,6 +114,12 @@ def test_weight_zero_gets_requests_only_if_there_is_no_other_weight(policy: str)
         assert {snapshot.pick(key).number for key in KEYS} == expected
 
 
+def test_overflow_does_not_go_to_weight_zero() -> None:
+    snapshot = make_snapshot(weights=(1, 0), limit=1)
+    snapshot.upstreams[0].acquire()
+    assert snapshot.pick("key") is None
+
+
 def test_least_busy_backup_gets_a_request_that_has_failed_on_all_others() -> None:
     snapshot = make_snapshot(weights=(1, 1, 0, 0), limit=2)
     *regular, busy, idle = snapshot.upstreams

@@ -8,7 +8,6 @@ import pytest
 from loadbalancer.routing.keys import ClientKey
 from loadbalancer.routing.policies import MIN_CLIENT_KEY_BOUND
 from loadbalancer.routing.ring import Ring
-from loadbalancer.routing.ring_lookup import make_ring_lookup
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.routing.weighted_ring import apply_weights
@@ -64,8 +63,7 @@ def test_lookup_wraps_around_and_reaches_high_numbers():
 def test_only_unequal_weights_on_the_default_ring_change_the_lookup():
     assert make_snapshot([4, 4]).ring == Ring.build("default", [1, 2])
     assert make_snapshot([8, 1], "classic").ring == Ring.build("classic", [1, 2])
-    assert make_ring_lookup(make_snapshot([4, 4])) is not None
-    assert make_ring_lookup(make_snapshot([8, 1])) is None
+    assert make_snapshot([8, 1]).ring != Ring.build("default", [1, 2])
 
 
 @pytest.mark.parametrize("keys", [KEYS[:500], ["hot"] * 500])
