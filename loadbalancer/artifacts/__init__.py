@@ -11,6 +11,7 @@ The modules, in reading order:
 - `image`: image metadata, and the archives of `docker save` and `docker load`.
 - `manifest`: the folder manifest, and validation of its paths and links.
 - `folder_depth`: refuses a folder that is nested too deeply.
+- `git`: runs Git.
 - `file_selection`: selects the files of a folder to upload.
 - `gitignore`: matches paths against the patterns of a `.gitignore`.
 - `missed_exclusions`: finds exclusions that do not exclude what they name.

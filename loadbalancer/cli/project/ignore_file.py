@@ -5,7 +5,7 @@ it.
 from pathlib import Path
 
 from loadbalancer.artifacts.dockerignore import find_dockerfile, is_in_build_context
-from loadbalancer.artifacts.file_selection import query_git
+from loadbalancer.artifacts.git import query_git
 from loadbalancer.cli.project.guess import read_source
 from loadbalancer.config.values.text_file import read_text
 

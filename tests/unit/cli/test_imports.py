@@ -50,3 +50,14 @@ def test_client_command_imports(
     imported = set(json.loads(result.stdout.splitlines()[-1]))
     assert needed in imported
     assert not imported & (SERVER | unneeded), "import these inside the command that needs them"
+
+
+@pytest.mark.parametrize("name", ["status", "logs"])
+def test_command_in_a_project_imports_no_models(tmp_path: Path, name: str) -> None:
+    (tmp_path / "lb.toml").write_text('[service.shop]\nfolder = "."\ncommand = "python app.py"\n')
+    command = [sys.executable, "-c", PROGRAM, name, "--url", f"unix:{tmp_path}/absent"]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+
+    imported = set(json.loads(result.stdout.splitlines()[-1]))
+    assert "loadbalancer.cli.project.origin" in imported, result.stderr
+    assert not imported & {*SERVER, "pathspec", "pydantic"}
