@@ -247,6 +247,8 @@ async def test_seed_search_finds_violation(simulator: Page, tmp_path: Path) -> N
     async with simulator.expect_popup() as popup:
         await press(simulator, "replay")
     await expect((await popup.value).locator("#contradictions button")).to_have_count(count)
+    await (await popup.value).reload()
+    await expect((await popup.value).locator("#contradictions button")).to_have_count(count)
     await (await popup.value).close()
     async with simulator.expect_download() as download:
         await press(simulator, "download")
@@ -458,6 +460,37 @@ async def test_student_types_a_solution_to_the_first_exercise(simulator: Page) -
     await expect(simulator.locator("#verdict")).to_have_class("verdict holds", timeout=3 * LOAD_TIMEOUT_MS)
     await expect(simulator.locator("#ladder .done")).to_contain_text("copies")
 
+    # The grade belongs to the code that was checked.
+    await type_at_end(simulator, "x")
+    await expect(simulator.locator("#verdict")).to_have_class("verdict open")
+    await expect(simulator.locator("#ladder .done")).to_have_count(0)
+    await expect(simulator.locator("#next-exercise")).to_be_hidden()
+
+    await press_keys(simulator, "Backspace")
+    await expect(simulator.locator("#verdict")).to_have_class("verdict holds")
+    await expect(simulator.locator("#ladder .done")).to_contain_text("copies")
+
+
+async def test_edit_during_a_check_ends_it_without_a_grade(simulator):
+    await choose_exercise(simulator, "copies")
+    await paste_code(simulator, correct_solution("copies"))
+    await simulator.locator("#find").evaluate("find => { find.click(); ace.edit('code').insert('x'); }")
+
+    await expect(simulator.locator("#note")).to_contain_text("stopped")
+    await wait_until_ready(simulator)
+    await expect(simulator.locator("#verdict")).to_have_class("verdict open")
+    await expect(simulator.locator("#ladder .done")).to_have_count(0)
+
+
+async def test_exercise_that_1_14_0_has_marked_stays_done_until_an_edit(simulator):
+    await simulator.evaluate("localStorage.setItem('done copies', 'yes')")
+    await simulator.reload()
+    await choose_exercise(simulator, "copies")
+    await expect(simulator.locator("#ladder .done")).to_contain_text("copies")
+
+    await type_at_end(simulator, "x")
+    await expect(simulator.locator("#ladder .done")).to_have_count(0)
+
 
 async def test_builtin_algorithm_opens_at_its_node_class(simulator: Page) -> None:
     await simulator.set_viewport_size({"width": 1366, "height": 768})
@@ -507,6 +540,32 @@ async def test_link_and_reload_keep_later_work(simulator: Page) -> None:
 
     await choose_algorithm(simulator, "own")
     assert await read_code(simulator) == site.EXAMPLE_SOURCE + "# first, later"
+
+
+@pytest.mark.parametrize("draft", ["own", "majority"])
+async def test_link_has_the_run_that_was_found_and_leaves_own_options_alone(simulator, draft):
+    await type_at_end(simulator, "# mine")
+    await simulator.locator("#set-seed").fill("77")
+    await choose_algorithm(simulator, draft)
+    await copy_link(simulator)
+
+    await press(simulator, "find")
+    await expect(simulator.locator("#note.wrong")).to_be_visible(timeout=LOAD_TIMEOUT_MS)
+    await expect(simulator.locator("#verdict")).to_have_class("verdict violated")
+    await expect(simulator.locator("#link")).to_be_hidden()
+    operations = await simulator.locator("#contradictions li").all_inner_texts()
+
+    await simulator.goto(await copy_link(simulator))
+    await expect(simulator.locator("#set-more")).to_have_value(re.compile("--order"))
+    await simulator.locator("#speed").fill("100")
+    await press(simulator, "run")
+    await expect(simulator.locator("#contradictions li")).to_have_text(operations)
+
+    await choose_algorithm(simulator, "own")
+    await expect(simulator.locator("#set-seed")).to_have_value("77")
+    await expect(simulator.locator("#set-more")).to_have_value("")
+    await choose_algorithm(simulator, "/from a link")
+    await expect(simulator.locator("#set-more")).to_have_value(re.compile("--order"))
 
 
 async def test_edit_of_another_algorithm_becomes_a_draft(simulator: Page) -> None:

@@ -7,6 +7,7 @@
 //   algorithm EXERCISE/TITLE   any other draft
 //   selected EXERCISE          the ID of the code in the editor
 //   options EXERCISE           the simulation options, separated by spaces
+//   options EXERCISE/TITLE     those of a draft that came with its own, from a link
 
 import { listKeys, listUnsavedKeys, load, save } from "./storage.js";
 import { byNumber } from "./variables.js";
@@ -39,11 +40,19 @@ export class Drafts {
   }
 
   get options() {
-    return load(`options${this.suffix}`);
+    return load(this.optionsKeyOf(this.id));
   }
 
   set options(text) {
-    save(`options${this.suffix}`, text);
+    save(this.optionsKeyOf(this.id), text);
+  }
+
+  optionsKeyOf(id) {
+    return load(this.ownOptionsKeyOf(id)) === null ? `options${this.suffix}` : this.ownOptionsKeyOf(id);
+  }
+
+  ownOptionsKeyOf(id) {
+    return `options${this.suffix}${id}`;
   }
 
   keyOf(id) {
@@ -87,20 +96,27 @@ export class Drafts {
     else if (this.builtin) id = this.findFreeId(`my ${id}`);
     else if (load(this.keyOf(id)) !== this.lastSaved) id = this.findFreeId(`${this.titleOf(id)}, copy`);
 
+    if (id !== this.id) save(this.ownOptionsKeyOf(id), load(this.ownOptionsKeyOf(this.id)));
     save(this.keyOf(id), text);
     this.select(id);
   }
 
-  /** Switch to the code of a link, which becomes a new draft unless one has the same code. */
-  receive(text) {
-    const id = this.list().find((each) => this.read(each) === text) ?? this.findFreeId("from a link");
-    save(this.keyOf(id), text);
+  /** Switch to the code and the options of a link. They become a new draft, unless the user already has both together. */
+  receive(text, options) {
+    const known = [...this.list(), ...this.algorithms.map(({ name }) => name)];
+    let id = known.find((each) => this.read(each) === text && (load(this.optionsKeyOf(each)) ?? "") === options);
+    if (id === undefined) {
+      id = this.findFreeId("from a link");
+      save(this.keyOf(id), text);
+      save(this.ownOptionsKeyOf(id), options);
+    }
     this.select(id);
   }
 
   /** Delete the draft in the editor. */
   remove() {
     save(this.keyOf(this.id), null);
+    save(this.ownOptionsKeyOf(this.id), null);
     this.select(this.read(OWN) === null ? this.algorithms[0].name : OWN);
   }
 

@@ -6,9 +6,17 @@ import { load, save } from "./storage.js";
 const WELCOME = "New here? Watch a story first. Then run the code below, or start with exercise 1. Hide the code to see the state of the nodes beside them.";
 
 export class Ladder {
-  /** @param {function} changed called when the user has chosen another exercise, or none */
-  constructor(exercises, changed) {
+  /**
+   * @param {function} changed called when the user has chosen another exercise, or none
+   * @param {function} readCode returns the user's present code for an exercise
+   */
+  constructor(exercises, changed, readCode) {
     this.exercises = exercises;
+    this.readCode = readCode;
+
+    // Releases before 2.0 stored only that some code had passed.
+    for (const exercise of exercises) if (load(`done ${exercise.name}`) === "yes") save(`done ${exercise.name}`, readCode(exercise));
+
     const buttons = exercises.map(({ name }) => [name, make("button", "", { type: "button" })]);
     this.buttons = new Map([["", byId("playground")], ...buttons]);
     for (const [name, button] of this.buttons) button.addEventListener("click", () => { this.choose(name); changed(); });
@@ -51,19 +59,24 @@ export class Ladder {
 
   mark() {
     for (const [place, [name, button]] of [...this.buttons].entries()) {
-      const done = Boolean(load(`done ${name}`));
+      const done = place > 0 && this.isDone(this.exercises[place - 1]);
       button.textContent = name ? `${place}. ${name}${done ? " ✓" : ""}` : "Playground";
       button.classList.toggle("done", done);
       button.setAttribute("aria-pressed", name === (this.chosen?.name ?? ""));
     }
 
-    byId("next-exercise").hidden = !(this.next && load(`done ${this.chosen.name}`));
+    byId("next-exercise").hidden = !(this.next && this.isDone(this.chosen));
     if (this.next) byId("next-exercise").textContent = `Next exercise: ${this.next.name}`;
   }
 
-  /** Note whether the last check of the chosen exercise has found it right. */
-  judge(right) {
-    if (this.chosen) save(`done ${this.chosen.name}`, right ? "yes" : "");
+  /** Return whether the present code of an exercise is the one that has passed its check. */
+  isDone(exercise) {
+    return load(`done ${exercise.name}`) === this.readCode(exercise);
+  }
+
+  /** Store the code that has passed the last check of the chosen exercise, or null if that has failed. */
+  judge(code) {
+    if (this.chosen) save(`done ${this.chosen.name}`, code);
     this.mark();
   }
 }

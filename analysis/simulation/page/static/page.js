@@ -43,7 +43,7 @@ const page = {
   state: "empty", // `empty`, `busy`, `running` or `paused`. A simulation is open in the last two.
   ready: false, // whether Python has loaded
   run: new Run(),
-  opened: null, // the code and the options of the run
+  opened: null, // the code and the options of the run or the search
   shown: 0, // the step that is drawn
   known: 0, // the step that the worker has reached
   stamp: 0, // the time of the last frame
@@ -59,7 +59,7 @@ const page = {
 const isOpen = () => page.state === "paused" || page.state === "running";
 
 const editor = new Editor(byId("code"), saveCode);
-const ladder = new Ladder(exercises, chooseExercise);
+const ladder = new Ladder(exercises, chooseExercise, (exercise) => openDrafts(exercise).text);
 const stories = new Stories(storyData, { begin: beginStory, play: playScene });
 const nodesView = new NodesView(makeNodeControls);
 const eventList = new EventList(byId("events"));
@@ -148,7 +148,8 @@ function take(reply) {
 // -- the code and the options ----------------------------------------------------------------------------------
 
 const splitWords = (text) => text.split(" ").filter(Boolean);
-const options = () => [...readOptions(), ...(ladder.chosen ? ["--exercise", ladder.chosen.name] : [])];
+const exerciseOption = () => (ladder.chosen ? ["--exercise", ladder.chosen.name] : []);
+const options = () => [...readOptions(), ...exerciseOption()];
 const opening = () => ({ code: editor.text, name: page.drafts.builtin?.name ?? OWN, options: options() });
 const present = () => JSON.stringify(opening());
 
@@ -165,10 +166,39 @@ function chooseExercise() {
   placeCollections();
   byId("layout").classList.toggle("exercise", Boolean(ladder.chosen));
   page.drafts = openDrafts(ladder.chosen);
-  fillOptions(splitWords(page.drafts.options ?? ladder.chosen?.options ?? ""));
+  showOptions();
   stop();
   showCode(true);
   showDraft();
+}
+
+function showOptions() {
+  fillOptions(splitWords(page.drafts.options ?? ladder.chosen?.options ?? ""));
+}
+
+/** Let `change` select other code, and show that with its options. */
+function switchDraft(change) {
+  const before = page.drafts.options;
+  change();
+  if (page.drafts.options !== before) {
+    showOptions();
+    if (page.state === "empty") preview();
+  }
+  showDraft();
+  followEdit();
+}
+
+/** Withdraw or mark whatever belongs to the earlier code or options. */
+function followEdit() {
+  if (page.state === "busy" && page.opened !== present()) {
+    stop();
+    note("The simulator has stopped, because you have changed the code or the options.");
+  }
+
+  byId("shared").hidden = true;
+  ladder.mark();
+  nameRun();
+  redraw();
 }
 
 function showDraft() {
@@ -194,23 +224,23 @@ function listDrafts() {
 function saveCode() {
   page.drafts.write(editor.text);
   listDrafts();
+  followEdit();
 }
 
 function saveOptions() {
   // A story's options include its faults, which would be a surprise in the playground.
   if (!stories.story) page.drafts.options = readOptions().join(" ");
-  byId("shared").hidden = true;
 }
 
 function deleteDraft() {
   if (!confirm(`Delete the draft "${page.drafts.titleOf(page.drafts.id)}"? This cannot be undone.`)) return;
-  page.drafts.remove();
-  showDraft();
+  switchDraft(() => page.drafts.remove());
 }
 
 /** Offer a URL that carries the code and the options. It stays out of the address bar, where a reload would open it again. */
 async function share() {
   const { code, ...rest } = opening();
+  if (page.found) rest.options = page.found.includes("--exercise") ? page.found : [...page.found, ...exerciseOption()];
   const link = new URL(`#${await pack(page.drafts.builtin ? rest : { code, ...rest })}`, location.href).href;
 
   let status = "This link to the code and the options is on the clipboard:";
@@ -232,22 +262,20 @@ async function takeLink() {
   const { name, code, options: words } = (await unpack(location.hash.slice(1)).catch(() => null)) ?? {};
   history.replaceState(null, "", location.pathname + location.search);
 
-  const hasCode = typeof code === "string";
-  if (!Array.isArray(words) || !(hasCode || algorithms.some((each) => each.name === name))) {
+  const text = code ?? algorithms.find((each) => each.name === name)?.code;
+  if (!Array.isArray(words) || typeof text !== "string") {
     note("The link contains no code that this page can read. Check that it was copied whole.", true);
     return;
   }
 
   ladder.choose(words.includes("--exercise") ? words[words.indexOf("--exercise") + 1] : "");
   chooseExercise();
-  if (hasCode) page.drafts.receive(code);
-  else page.drafts.select(name);
-  showDraft();
-
   fillOptions(words);
-  saveOptions();
+  page.drafts.receive(text, readOptions().join(" "));
+  showDraft();
   preview();
-  if (hasCode) note("This code is from a link. Your other drafts are in the list above the editor.");
+  ladder.mark();
+  note("The code and the options are from a link. Your own are in the list above the editor.");
 }
 
 // -- stories ---------------------------------------------------------------------------------------------------
@@ -354,6 +382,7 @@ function stop() {
 
 /** Show the options of a run that was found beside the user's own. */
 function offer(words) {
+  if (words !== page.found) byId("shared").hidden = true;
   page.found = words;
   byId("found").hidden = !words;
   byId("settings").hidden = Boolean(words);
@@ -432,12 +461,13 @@ async function find() {
   editor.mark(null);
   conclude("Looking for a violation …", null, "busy");
   const subject = opening();
+  page.opened = present();
   const began = performance.now();
   let reply = await examine(subject);
   if (reply.stopped) return undefined;
   const { findings = [], summary = "" } = reply;
   const { grade, run, mistake } = findings.at(-1) ?? {};
-  ladder.judge(grade === "RIGHT");
+  ladder.judge(grade === "RIGHT" ? subject.code : null);
   const guess = mistake ? `A guess at the cause: ${mistake}` : "The run does not point to one cause. Press Replay to step through it.";
   if (run) return showViolation(run, grade === "WRONG" && (ladder.chosen ? guess : summary[0].toUpperCase() + summary.slice(1)));
   if (grade) note(null); // A slow trial may have left the note that the algorithm is still running.
@@ -541,9 +571,9 @@ async function replay(act) {
 
   const { theme } = document.documentElement.dataset;
   const themed = ["light", "dark"].includes(theme) ? text.replace("<html ", `<html data-theme="${theme}" `) : text;
-  const address = URL.createObjectURL(new Blob([themed], { type: "text/html" }));
-  act(address);
-  setTimeout(() => URL.revokeObjectURL(address), 60_000);
+
+  // The address is never revoked, because the replay's tab may be reloaded at any time.
+  act(URL.createObjectURL(new Blob([themed], { type: "text/html" })));
 }
 
 // -- what is shown ---------------------------------------------------------------------------------------------
@@ -584,8 +614,13 @@ function showOutput(text) {
 
 function showVerdict() {
   const verdict = page.run.verdict ?? page.result;
-  const kind = verdict?.holds === true ? "holds" : verdict?.holds === false ? "violated" : "open";
-  const text = { holds: "✓ ", violated: "✗ ", open: "" }[kind] + (verdict?.sentence ?? "Nothing has run yet.");
+  let kind = verdict?.holds === true ? "holds" : verdict?.holds === false ? "violated" : "open";
+  let mark = { holds: "✓ ", violated: "✗ ", open: "" }[kind];
+
+  // The sentence stays, because a student needs it to fix the code.
+  if (verdict && page.opened !== present()) [kind, mark] = ["open", "Before your change: "];
+
+  const text = mark + (verdict?.sentence ?? "Nothing has run yet.");
   if (byId("verdict").textContent === text) return;
   byId("verdict").textContent = text;
   byId("verdict").className = `verdict ${kind}`;
@@ -740,14 +775,11 @@ function listen() {
   // On a narrow screen, these buttons stay in view while their results may not be.
   for (const id of ["run", "step", "find"]) press(id, revealStage);
 
-  byId("algorithm").addEventListener("change", () => {
-    page.drafts.select(byId("algorithm").value);
-    showDraft();
-  });
+  byId("algorithm").addEventListener("change", () => switchDraft(() => page.drafts.select(byId("algorithm").value)));
   byId("settings").addEventListener("input", () => {
     saveOptions();
     if (page.state === "empty") preview();
-    nameRun();
+    followEdit();
   });
   byId("settings").addEventListener("submit", (event) => event.preventDefault());
   byId("speed").addEventListener("input", redraw);
