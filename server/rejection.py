@@ -1,10 +1,19 @@
-"""The exception for rejected requests, and error messages for the requests that Quart rejects.
+"""The exception for rejected requests, the check of users' text, and messages for what Quart rejects.
 
 Each app converts them to responses in its error handlers.
 """
 
+import re
+import unicodedata
+
 from quart import current_app, request
 from werkzeug.exceptions import HTTPException
+
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
+"""Matches what a terminal would obey, and what would reverse the text after a name.
+
+`str.isprintable` also refuses the spaces and joiners that Japanese, Persian and emoji need.
+"""
 
 
 class RequestRejectedError(Exception):
@@ -14,6 +23,16 @@ class RequestRejectedError(Exception):
         super().__init__(message)
         self.status = status
         self.message = message
+
+
+def validate_text(subject: str, text: str, max_length: int) -> None:
+    """Reject the request with 400 if a user's text, such as "a topic", is too long or could forge output."""
+    if len(text) > max_length:
+        raise RequestRejectedError(400, f"{subject} has at most {max_length} characters")
+
+    if match := _CONTROL_CHARACTER.search(text):
+        name = f"U+{ord(match[0]):04X} {unicodedata.name(match[0], '')}".strip()
+        raise RequestRejectedError(400, f"{subject} must not contain the control character {name}")
 
 
 def describe_http_error(error: HTTPException) -> str:

@@ -54,15 +54,20 @@ function noteNode({ replica }) {
   if (replica) expectNode(replica);
 }
 
+/** The service calls an offer by its id, which the page shows nowhere. */
+function withTitle(response, offer) {
+  return offer && response.status === 409 ? { ...response, reason: `${getTitle(offer)} is sold out` } : response;
+}
+
 /** Send a request that the user has asked for, and show what has become of it. */
 async function send(description, method, path, body) {
   function onResponse(response) {
     noteNode(response);
-    listResponse(description, response);
+    listResponse(description, withTitle(response, body?.offer));
   }
 
   const response = await request(method, path, { body, onResponse });
-  if (!response.ok) notifyOfFailure(response);
+  if (!response.ok) notifyOfFailure(withTitle(response, body?.offer));
   return response;
 }
 
@@ -180,7 +185,7 @@ async function race() {
     if (response.ok) racerHolds.add(response.message.id);
     saveRacerHolds();
 
-    racers[index] = response;
+    racers[index] = withTitle(response, offer);
     showRace();
   }
   await Promise.all([...racers.keys()].map(book));

@@ -16,7 +16,7 @@ import msgspec
 from quart import Quart, Response, request
 
 from server.likes.value import LIKE, MAX_TOPIC_LENGTH, MAX_TOPICS, UNLIKE, Likes
-from server.rejection import RequestRejectedError
+from server.rejection import RequestRejectedError, validate_text
 from server.replicated.inspection import Inspector
 from server.replicated.node import ReplicatedNode, UnderReplicatedError
 from server.replicated.responses import UnrepeatableUpdateError, json_response
@@ -63,8 +63,7 @@ def _render_update(update: list[str]) -> dict[str, object]:
 
 
 def _validate_topic(topic: str) -> None:
-    if len(topic) > MAX_TOPIC_LENGTH or not topic.isprintable():
-        raise RequestRejectedError(400, f"a topic has at most {MAX_TOPIC_LENGTH} printable characters")
+    validate_text("a topic", topic, MAX_TOPIC_LENGTH)
 
 
 def _build_update(node: ReplicatedNode, kind: str, topic: str) -> list[str]:

@@ -19,7 +19,7 @@ from server.ratings.catalog import FilmCatalog
 from server.ratings.csv_import import to_half_stars
 from server.ratings.film_database import has_generated_ratings, load_film_database
 from server.ratings.value import DELETE, SET, Ratings
-from server.rejection import RequestRejectedError
+from server.rejection import RequestRejectedError, validate_text
 from server.replicated.inspection import Inspector
 from server.replicated.node import ReplicatedNode
 from server.replicated.responses import json_response
@@ -68,10 +68,9 @@ def _render_update(catalog: FilmCatalog, update: list[Any]) -> dict[str, Any]:
     return {"user": user, "movie": movie, "title": catalog.titles.get(movie), "rating": rating}
 
 
-def _validate_names(*names: str, max_length: int = MAX_NAME_LENGTH) -> None:
+def _validate_names(*names: str) -> None:
     for name in names:
-        if len(name) > max_length or not name.isprintable():
-            raise RequestRejectedError(400, f"a user or a film has at most {max_length} printable characters")
+        validate_text("the name of a user or a film", name, MAX_NAME_LENGTH)
 
 
 def _current_rating(node: ReplicatedNode, user: str, movie: str) -> int | None:
@@ -174,7 +173,7 @@ def _add_search_route(app: Quart, sessions: CausalSessions, catalog: FilmCatalog
     async def search_movies() -> Response:
         text, user, rated_by = (request.args.get(name, "") for name in ("search", "user", "rated_by"))
         _validate_names(user, rated_by)
-        _validate_names(text, max_length=MAX_SEARCH_LENGTH)
+        validate_text("a search", text, MAX_SEARCH_LENGTH)
         limit = _read_limit()
         node = await sessions.caught_up_node()
         ratings = _get_ratings(node)

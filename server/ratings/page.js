@@ -46,6 +46,12 @@ const reload = coalesce(async () => {
   watched ??= films[0];
   byId("films").dataset.empty = search ? "You have rated no film with this title." : "You have not rated a film yet.";
 
+  // To the service, an empty `rated_by` means anybody.
+  if (showsOwn && !getUser()) {
+    [films, total] = [[], 0];
+    byId("films").dataset.empty = "Enter your name to see your ratings.";
+  }
+
   // A film exists once somebody has rated it, so an unknown title is offered with its stars. Words of a known title,
   // such as "matrix", most likely mean that film.
   if (search && !showsOwn && films.every(({ match }) => match === "part")) {

@@ -15,6 +15,9 @@ from tests.support.server.processes import TOKEN, run_replicas
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
+ORDINARY_TEXTS = ("東京\u3000タワー", "می\u200cخواهم", "👨\u200d👩\u200d👧", "Apollo\xa099")
+"""Each has a space or a joiner that Python calls unprintable."""
+
 FIND_OVERFLOW = """() => [...document.querySelectorAll("section *")]
   .filter((it) => it.getBoundingClientRect().right > it.closest("section").getBoundingClientRect().right)
   .map((it) => it.outerHTML)"""
@@ -194,6 +197,56 @@ async def test_like_topics(likes, page, name):
     assert [*updates.values()] == ["POST"] * 25 + ["DELETE"] * 2 + ["PUT"] * 4
     assert likes.call("GET", "/cluster/state").status == 404
     await check_page(page)
+
+
+async def test_likes_accepts_any_script_and_names_a_control_character(likes, page):
+    await open_page(page, likes)
+    for topic in ORDINARY_TEXTS:
+        await page.locator("#name").fill(topic)
+        await button(page, "Show").click()
+        await expect(page.locator("#count")).to_have_text("0")
+        await button(page, "Like").click()
+        await expect(page.locator("#count")).to_have_text("1")
+
+    for topic, name in (("a\x1b[2J", "U+001B"), ("a\u202eb", "U+202E RIGHT-TO-LEFT OVERRIDE")):
+        response = likes.call("POST", f"/likes/{quote(topic)}")
+        assert (response.status, response.json["message"].endswith(name)) == (400, True)
+
+
+async def test_ratings_accepts_any_script_and_shows_none_without_a_name(ratings, page):
+    await page.set_viewport_size({"width": 390, "height": 800})
+    await open_page(page, ratings)
+    await expect(page.locator("#films li").nth(3)).to_be_attached()
+    assert await page.locator("#catalog").evaluate("box => box.scrollHeight === box.clientHeight")
+
+    for text in ORDINARY_TEXTS:
+        await page.locator("#user").fill(text)
+        await page.locator("#search").fill(text)
+        film = page.locator(f'[data-key="{text}"]')
+        await button(film, "4 stars").click()
+        await expect(film.locator(".average b")).to_have_text("4.0")
+
+    await page.locator("#search").fill("")
+    await button(page, "Your ratings").click()
+    await expect(page.locator("#total")).to_have_text("1")
+    await page.locator("#user").fill("")
+    await expect(page.locator("#films li")).to_have_count(0)
+
+
+async def test_loser_of_the_last_seat_gets_the_title(bookings, page):
+    title = " ".join(ORDINARY_TEXTS)
+    assert bookings.call("PUT", "/offers/web-1", {"title": title, "capacity": 1, "price": 5}).status == 201
+
+    async def let_a_rival_win(route):
+        rival = {"offer": "web-1", "seats": 1, "customer": {"name": "Rival", "email": "rival@example.org"}}
+        assert bookings.call("POST", "/bookings", rival, {"Idempotency-Key": "rival"}).status == 201
+        await route.continue_()
+
+    await page.route("**/bookings", let_a_rival_win)
+    await open_page(page, bookings)
+    await button(page, "Hold a seat").click()
+    await expect(page.locator("#notice")).to_contain_text(f"{title} is sold out")
+    await expect(page.locator("main")).not_to_contain_text("web-1")
 
 
 async def test_offline_replica_is_invisible_to_clients(likes, page):
