@@ -210,9 +210,14 @@ class InstanceRuntime:
     async def check_data(self) -> bool:
         """Look into the container, and return the new value of `has_data`."""
         self._is_free_of_data = False
-        if self.handle and self.handle.has_data and self.is_resumable:
-            self._is_free_of_data = not await self.handle.has_data()
+        self._is_free_of_data = self.has_data and not await self.detect_data()
         return self.has_data
+
+    async def detect_data(self) -> bool:
+        """Return what `check_data` would, but do not remember a result that later writes would outdate."""
+        if self.handle and self.handle.has_data and self.is_resumable:
+            return await self.handle.has_data()
+        return False
 
     async def is_stopped(self) -> bool:
         """Return whether a signal has suspended the program, or False if that is unknown."""

@@ -45,5 +45,8 @@ def read_query(model: type[_QueryT], **templates: str) -> _QueryT:
     return parse_query(model, common | templates)
 
 
-def respond_with_plan(findings: Sequence[Finding]) -> Response:
-    return success_response(Plan(changes=[], notes=to_notes(findings), costs=list_costs(findings)))
+def respond_with_plan(findings: Sequence[Finding], forecast: Sequence[str] = ()) -> Response:
+    plan = Plan(changes=[], notes=to_notes(findings), costs=list_costs(findings))
+    if forecast:
+        plan["forecast"] = [*forecast]
+    return success_response(plan)

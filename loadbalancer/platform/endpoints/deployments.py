@@ -30,14 +30,17 @@ from loadbalancer.platform.control.dependencies import list_stale_dependents, ob
 from loadbalancer.platform.control.unsafe_entries import refuse_unsafe_deployment
 from loadbalancer.platform.deploy.history import serialize_deployment
 from loadbalancer.platform.deploy.request import MAX_BAKE_SECONDS, DeploymentRequest
+from loadbalancer.platform.deploy.rollback_note import describe_rollback_effects
 from loadbalancer.platform.deploy.verdict.decision import Promote, Wait
 from loadbalancer.platform.endpoints.consent import PlanQuery, PlanResponse, read_query, respond_with_plan
 from loadbalancer.platform.endpoints.context import current_controller, current_service
 from loadbalancer.platform.plan.change import ChangeRequest, Target, Trigger
 from loadbalancer.platform.plan.checks.consent import require_consent
+from loadbalancer.platform.plan.forecast import forecast_switch
 from loadbalancer.platform.state.rollback import (
     ChangeResult,
     LastChange,
+    RollbackRequest,
     find_default_target,
     find_last_change,
 )
@@ -188,14 +191,27 @@ def _respond_with_deployment(state: DeploymentSchema, status: int = 200) -> Resp
     return success_response(state, status)
 
 
-async def _check_deployment(control: Control, parsed: DeploymentRequest) -> Sequence[Finding]:
-    """Return the findings of a deployment that has not begun, or raise its error."""
+def _plan_deployment(parsed: DeploymentRequest) -> Target:
+    """Return where a deployment that has not begun takes the service, or raise its error."""
     service = current_service()
     planned = service.deployer.plan_deploy(service.desired, parsed)
+    return Target(service.desired.current_version, planned.get_version(planned.deployments[-1].new))
 
-    target = Target(service.desired.current_version, planned.get_version(planned.deployments[-1].new))
+
+async def _check_deployment(control: Control, target: Target) -> Sequence[Finding]:
     change = ChangeRequest(Trigger.DEPLOY, targets={current_controller().published.name: target})
     return (await control.planner.plan(change)).findings
+
+
+def _forecast_rollback(rollback: RollbackRequest) -> list[str]:
+    service = current_service()
+    planned = service.plan_rollback(rollback)
+    if (record := planned.in_progress) is None:
+        return []
+
+    running, target = service.desired.current_version, planned.find_version(record.target)
+    effects = describe_rollback_effects(planned, record)
+    return forecast_switch(service.pool.replica_set, running, target) + ([effects] if effects else [])
 
 
 def add_deployment_endpoints(app: Quart, control: Control) -> None:
@@ -207,7 +223,7 @@ def add_deployment_endpoints(app: Quart, control: Control) -> None:
 
         findings = await control.rollbacks.check_alone(name, rollback, is_dry_run=query.check)
         if query.check:
-            return respond_with_plan(findings)
+            return respond_with_plan(findings, _forecast_rollback(rollback))
 
         require_consent(findings, query.consent)
         service.accepted_loss.record(query.consent)
@@ -229,11 +245,13 @@ def add_deployment_endpoints(app: Quart, control: Control) -> None:
             current_controller(), control.desired, control.find_config_file(), control.context.warnings
         )
         if query.check:
-            return respond_with_plan(await _check_deployment(control, parsed))
+            target = _plan_deployment(parsed)
+            forecast = forecast_switch(current_service().pool.replica_set, *target)
+            return respond_with_plan(await _check_deployment(control, target), forecast)
 
         service, key = current_service(), await read_idempotency_key()
         if not service.desired.is_retry(key):
-            require_consent(await _check_deployment(control, parsed), query.consent)
+            require_consent(await _check_deployment(control, _plan_deployment(parsed)), query.consent)
             control.manager.record_consent([current_controller().published.name], query.consent)
             service.accepted_loss.record(query.consent)
         return _respond_with_deployment((await service.deployer.deploy(parsed, key)).as_dict(), 202)

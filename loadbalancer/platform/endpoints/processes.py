@@ -29,6 +29,7 @@ from loadbalancer.platform.endpoints.consent import PlanQuery, read_query, respo
 from loadbalancer.platform.endpoints.context import current_controller
 from loadbalancer.platform.plan.change import ChangeRequest, ReplicaChange, Trigger
 from loadbalancer.platform.plan.checks.consent import require_consent
+from loadbalancer.platform.plan.forecast import forecast_removal, forecast_restart
 
 MAX_REPLICAS = 1000
 
@@ -64,6 +65,18 @@ _ERROR_MESSAGES = {
 
 def _list_hostnames(process: str) -> list[str]:
     return [replica.hostname for replica in current_pool().replica_set.select(process) if replica.is_member]
+
+
+async def _forecast(trigger: Trigger, change: ReplicaChange) -> list[str]:
+    replica_set = current_pool().replica_set
+    if trigger is not Trigger.RESTART:
+        return forecast_removal(replica_set, change.hostnames)
+
+    for replica in replica_set.all_members():
+        if replica.hostname in change.hostnames and (serving := replica.serving_instance) is not None:
+            is_in_place = serving.is_compose or await serving.detect_data()
+            return forecast_restart(replica_set, replica, is_in_place=is_in_place)
+    return []
 
 
 def add_process_endpoints(app: Quart, control: Control) -> None:
@@ -102,7 +115,8 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
             return response
 
         if query.check:
-            return respond_with_plan(await plan(describe()))
+            change = describe()
+            return respond_with_plan(await plan(change), await _forecast(trigger, change))
         return await current_pool().run_command(command, run_with_consent)
 
     @app.get("/lb/processes")

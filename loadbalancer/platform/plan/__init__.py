@@ -11,6 +11,7 @@ The modules, in reading order:
 - `access_map`: says which access control each path gets, and finds the paths that lack one.
 - `facts`: what the checks know about folders, volumes and replicas.
 - `checks`: finds the consequences of a plan that its user may not expect.
+- `forecast`: says what a command will do to the replicas, and what visitors will notice.
 - `transitions`: the updates that commands make to the desired state.
 - `routes`: decides which service has each route.
 - `change_groups`: makes a change to several services succeed or fail as one.

@@ -218,10 +218,15 @@ def start_rollback(
         return _restore_settings(desired, request.to, request, live)
 
     changed = begin_rollback(desired, request, now, service)
-    target = changed.in_progress.target if changed.in_progress else None
-    if target is None:
+    record = changed.in_progress
+    if record is None or record.target is None:
         return changed
-    return _restore_settings(changed, target, request, live)
+
+    changed = _restore_settings(changed, record.target, request, live)
+    if record.restores_earlier_version and record.new == record.target:
+        # A control that the rollback keeps is not among its changes.
+        return changed.record(changed.summarize(record, changed.get_version(record.new)))
+    return changed
 
 
 def begin_rollback(
