@@ -174,6 +174,12 @@ def _describe_ring(
         count = min(query.cells, ring.slots)
         cells = [ring.slot_owner(cell * ring.slots // count) for cell in range(count)]
 
+    position = None
+    if query.key is not None and ring is not None:
+        # Only a query parameter can bring spaces around a key. HTTP drops those around a header's value.
+        text = query.key if settings.hash_on.startswith("query:") else query.key.strip(" \t")
+        position = _locate_key(snapshot, ring, names, text)
+
     return RingState(
         policy=describe_policy(settings.policy).name,
         hash_on=settings.hash_on,
@@ -187,7 +193,7 @@ def _describe_ring(
         ],
         peak_to_mean=max(shares.values()) * len(shares) if shares else None,
         cells=cells,
-        key=None if query.key is None or ring is None else _locate_key(snapshot, ring, names, query.key),
+        key=position,
     )
 
 

@@ -74,14 +74,18 @@ def describe_waits(replica_set: ReplicaSet, ejections: Mapping[Replica, Step], n
 
     waits = [f"Waiting for {', '.join(names)} {predicate}." for predicate, names in subjects.items()]
 
+    snapshot = replica_set.publisher.snapshot
     for replica, step in ejections.items():
         if replica.is_ejected and replica.is_member:
+            effect = "Until then, it gets no requests."
+            if any(upstream.number == replica.number for upstream in snapshot.upstreams):
+                effect = "It gets requests anyway, because no other replica is in rotation."
             waits.append(
                 f"Waiting for the ejection of {replica.hostname} to end ({now - step.at:.0f} s so far). "
-                "Until then, it gets no requests."
+                + effect
             )
 
-    if (seconds := replica_set.publisher.snapshot.paused_until - now) > 0 and math.isfinite(seconds):
+    if (seconds := snapshot.paused_until - now) > 0 and math.isfinite(seconds):
         waits.append(f"Waiting for the pause to end in {math.ceil(seconds)} s.")
     return waits
 

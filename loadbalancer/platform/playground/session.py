@@ -25,7 +25,12 @@ from loadbalancer.platform.playground.lanes import describe_lanes, describe_wait
 from loadbalancer.platform.playground.reset import reset_sample
 from loadbalancer.platform.playground.story import Step, Story, describe_fault, describe_routing_changes
 from loadbalancer.platform.playground.stretch import find_detour
-from loadbalancer.platform.playground.suggestions import describe_outage, suggest_click, suggest_comparison
+from loadbalancer.platform.playground.suggestions import (
+    NO_REPLICA_SUGGESTION,
+    describe_outage,
+    suggest_click,
+    suggest_comparison,
+)
 from loadbalancer.platform.playground.traffic import MAX_RATE, USERS, TrafficGenerator, build_traffic_url
 from loadbalancer.platform.playground.user_ring import UserRing
 from loadbalancer.routing import policy_table
@@ -292,7 +297,9 @@ class Playground:
         policy = policy_table.describe_policy(options.policy)
         faults = session.faults.get_faults() if session else {}
         serving_faults = session.faults.get_serving_faults() if session else {}
-        outage = describe_outage(serving_faults, len(replica_set.members()))
+        outage = describe_outage(serving_faults, len(members))
+        next_click = suggest_click(faults, is_sending=settings.sending, is_outage=outage is not None)
+        next_run = suggest_comparison(options, [run.options for run in self._experiments])
 
         return {
             **settings.model_dump(),
@@ -309,8 +316,8 @@ class Playground:
             "steps": [step for step in self._story.steps if session or now - step.at < STORY_SECONDS],
             "waits": describe_waits(replica_set, self._story.ejections, now),
             "outage": outage,
-            "next_click": suggest_click(faults, is_sending=settings.sending, is_outage=outage is not None),
-            "next_run": suggest_comparison(options, [run.options for run in self._experiments]),
+            "next_click": next_click if members else NO_REPLICA_SUGGESTION,
+            "next_run": next_run if members else NO_REPLICA_SUGGESTION,
             "clicked": sorted(self._story.clicked_faults.hostnames),
             "lanes": describe_lanes(replica_set, USERS if has_user_keys and settings.sending else ()),
             "has_user_keys": has_user_keys,

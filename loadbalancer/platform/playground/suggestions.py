@@ -6,6 +6,8 @@ from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.platform.playground.faults import Fault
 from loadbalancer.routing.policy_table import describe_policy
 
+NO_REPLICA_SUGGESTION = "No replica is left. Click Add replicas, or Reset."
+
 
 def describe_outage(faults: Mapping[str, Fault], replicas: int) -> str | None:
     """Return a sentence if no replica can serve a request.

@@ -191,6 +191,25 @@ def test_banner_warns_while_a_frozen_replica_is_out_of_rotation():
         eventually(lambda: call(lb, "GET", f"{PATH}/status")["level"] == "good", "the warning ends")
 
 
+def test_story_says_that_an_ejected_replica_serves_as_the_last_one():
+    with make_sample() as lb:
+
+        def get_waits():
+            return " ".join(call(lb, "GET")["waits"])
+
+        inject(lb, "Server-2", "fail")
+        call(lb, "POST", sending=True, policy="round-robin")
+        eventually(lambda: "it gets no requests" in get_waits(), "Server-2 is ejected")
+
+        assert lb.call("DELETE", "/rm", {"n": 1, "hostnames": ["Server-1"]}).status == 200
+        assert "It gets requests anyway" in get_waits()
+
+        assert lb.call("DELETE", "/rm", {"n": 1, "hostnames": ["Server-2"]}).status == 200
+        poll = call(lb, "GET")
+        assert "Add replicas" in poll["next_click"]
+        assert "Add replicas" in poll["next_run"]
+
+
 def test_healing_ends_the_penalty(lb):
     def send_requests():
         return {lb.call("GET", "/home").body for _ in range(40)}
