@@ -76,14 +76,16 @@ async def test_rejected_change_shows_error_and_cancel_sends_nothing(
     page: Page, lb: LoadBalancer, complaints: list[str]
 ) -> None:
     await open_dashboard(page, lb)
-    await run_action(page, "add", n="1", hostnames="Server-1")
-    newest = page.locator("#outcomes li").first
-    await expect(newest).to_have_class("bad")
-    await expect(newest).to_contain_text("Server-1")
+    await action_button(page, "add").click()
+    await page.get_by_label("Hostnames").fill("Server-1")
+    await page.keyboard.press("Enter")
+    await expect(page.locator(".refusal")).to_contain_text("Server-1")
     assert all("400" in complaint for complaint in complaints)
     complaints.clear()
-    await newest.get_by_role("button").click()
-    await expect(page.locator("#outcomes li")).to_have_count(0)
+
+    await page.keyboard.type("0")
+    await expect(page.locator(".refusal")).to_be_empty()
+    await page.keyboard.press("Escape")
     await action_button(page, "remove").click()
     await page.keyboard.press("Escape")
     await expect(page.get_by_role("dialog")).to_be_hidden()
@@ -187,6 +189,24 @@ async def test_key_lookup_shows_replica_order(page: Page, lb: LoadBalancer) -> N
     with background_load(lambda: lb.call("GET", "/home").status):
         await expect(page.locator('[data-value="p99"]')).to_have_text(re.compile(r"\d"))
 
+    # A request's header loses the space too.
+    await page.locator("#key").fill("bob ")
+    await expect(page.locator("#key-place")).to_have_attribute("data-key", "bob")
+    lookup = lb.call("GET", "/lb/ring?key=bob").json["message"]["key"]
+    await expect(page.locator("[data-step=hash] dd")).to_have_text(lookup["hash"])
+
+
+async def test_rows_stay_sorted_while_their_values_change(page: Page, lb: LoadBalancer) -> None:
+    await open_dashboard(page, lb)
+    await page.locator("#columns .rate button").click()
+    await expect(page.locator("#columns [aria-sort]")).to_have_text("Requests/s")
+
+    lookups = (lb.call("GET", f"/lb/ring?key=user{number}").json["message"]["key"] for number in range(1000))
+    for hostname in ("Server-1", "Server-2"):
+        headers = {"X-Request-Id": next(key["key"] for key in lookups if key["order"][0] == hostname)}
+        with background_load(lambda headers=headers: lb.call("GET", "/home", headers=headers).status):
+            await expect(page.locator("#rows th").last).to_have_text(hostname)
+
 
 async def test_keyboard_sorting_and_persistent_theme(page: Page, lb: LoadBalancer) -> None:
     await open_dashboard(page, lb)
@@ -252,11 +272,9 @@ async def test_sign_in_and_sign_out(page: Page, complaints: list[str]) -> None:
         dialog = page.get_by_role("dialog")
         await expect(dialog.locator("[name=token]")).to_be_visible()
         assert await find_accessibility_violations(page) == []
-        prompt = await dialog.locator("p").first.inner_text()
         await dialog.locator("[name=token]").fill("guess")
         await dialog.locator("button[type=submit]").click()
-        await expect(dialog.locator("[name=token]")).to_have_value("")
-        await expect(dialog.locator("p").first).not_to_have_text(prompt)  # The error replaces the prompt.
+        await expect(dialog.locator(".refusal")).to_contain_text("wrong")
         await dialog.locator("[name=token]").fill("sesame")
         await dialog.locator("button[type=submit]").click()
         await expect_connection(page, "live")

@@ -27,7 +27,9 @@ LONG_HOSTNAME = "payment-gateway-production-primary-of-the-second-region"
 SKIP_SIX_MINUTES = "() => { const now = Date.now; Date.now = () => now() + 360_000; }"
 
 LONG_LINE = "out of words " * 40
-LOGGING_REPLICA = f"""sh -c 'echo begun; trap "echo still here" USR1; trap "echo {LONG_LINE}; exit 1" TERM
+DISGUISED_LINE = "\x1b[31mstill\x1b[0m \u202ehere"
+LOGGING_REPLICA = f"""sh -c 'echo begun; trap "echo {DISGUISED_LINE}" USR1
+trap "echo {LONG_LINE}; exit 1" TERM
 {replica_command("odd")} & while :; do wait; done'"""
 """A replica that writes a line at its start and at SIGUSR1, and that fails with a long line at SIGTERM."""
 

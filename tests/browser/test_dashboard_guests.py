@@ -33,7 +33,7 @@ async def open_as_guest(page, lb):
 
 async def read_token(page):
     """Run the command that the sign-in dialog shows, and return its output."""
-    command = await page.get_by_role("dialog").locator("code").inner_text()
+    command = await page.get_by_role("dialog", name="Sign in").locator("code.command").inner_text()
     return subprocess.getoutput(command)  # noqa: ASYNC221
 
 
@@ -45,12 +45,11 @@ async def test_an_application_shows_the_command_that_prints_its_token(page, comp
         await expect(dialog.get_by_role("button", name="Cancel")).to_have_count(0)
         assert await find_accessibility_violations(page) == []
 
-        # The browser closes the dialog at the second press.
         for _ in range(2):
             await page.keyboard.press("Escape")
         await dialog.locator("[name=token]").fill("guess")
         await dialog.locator("button[type=submit]").click()
-        await expect(dialog.locator("p").first).to_contain_text("wrong")
+        await expect(dialog.locator(".refusal")).to_contain_text("wrong")
         assert (await dialog.inner_text()).count("admin-tokens") == 1
 
         await confirm_dialog(page, token=f"{await read_token(page)} ")  # A copy from a terminal has a space.
@@ -86,30 +85,24 @@ async def test_a_guest_of_the_sample_is_never_refused(page, sample):
 
 
 async def test_a_guest_who_deploys_is_asked_for_the_token_and_can_cancel(page, sample, complaints):
-    dialog = page.get_by_role("dialog")
-
-    async def deploy():
-        await action_button(page, "deploy").click()
-        await dialog.locator("[name=env]").fill("A=1")
-        await dialog.locator("[name=bake]").fill("0")
-        await dialog.locator("button[type=submit]").click()
-        await expect(dialog.locator("[name=token]")).to_be_visible()
-
+    sign_in = page.get_by_role("dialog", name="Sign in")
     await open_as_guest(page, sample)
-    await deploy()
-    await dialog.get_by_role("button", name="Cancel").click()
-    await expect(dialog).to_be_hidden()
-    await expect(page.locator("#outcomes li").first).to_contain_text("admin token")
+
+    # Even the plan needs the token.
+    await action_button(page, "deploy").click()
+    await sign_in.get_by_role("button", name="Cancel").click()
+    await expect(page.get_by_role("alert")).to_contain_text("admin token")
     await expect_connection(page, "live")
     assert len(sample.call("GET", "/lb/versions").json["message"]["versions"]) == 1
 
-    await deploy()
-    await dialog.locator("[name=token]").fill(await read_token(page))
-    await dialog.locator("button[type=submit]").click()
+    await page.get_by_label("Environment").fill("A=1")
+    await page.get_by_role("button", name="Check again").click()
+    await sign_in.locator("[name=token]").fill(await read_token(page))
+    await sign_in.locator("button[type=submit]").click()
+    await expect(sign_in).to_have_count(0)
 
-    # The plan has needed the token, so the dialog returns with it.
-    await expect(dialog.locator("[name=env]")).to_have_value("A=1")
-    await confirm_dialog(page)
+    await expect(page.get_by_label("Environment")).to_have_value("A=1")
+    await confirm_dialog(page, bake="0")
     await expect(replica_row(page, "Server-1").locator("td.version")).to_contain_text("2")
 
     await page.reload()

@@ -7,6 +7,7 @@ import pytest_asyncio
 from playwright.async_api import expect
 
 from tests.support.browser.dashboard import (
+    action_button,
     expect_success,
     expect_totals_of_metrics,
     open_dashboard,
@@ -270,6 +271,41 @@ async def test_runs_of_the_experiment_stay_side_by_side(page):
     assert sum(map(int, await page.locator("#runs .requests").all_inner_texts())) == 400
     await expect(page.locator("#playground")).to_be_in_viewport(ratio=1)
     await check_layout_and_accessibility(page)
+
+
+async def test_run_blocks_the_controls_and_its_result_replaces_a_refusal(page, lb, complaints):
+    # The paused requests keep the run from ending.
+    await page.locator("#playground-view").click()
+    await page.locator("#playground-ring").select_option("classic")
+    assert lb.call("POST", "/lb/pause", {"seconds": 600}).status == 200
+    await page.locator("#playground-run").evaluate("button => { button.click(); button.click(); }")
+    await expect(page.locator("#playground-run")).to_have_text("Stop the run")
+    assert complaints == []
+
+    await page.reload()
+    await expect(page.locator("#runs [data-state=running]")).to_be_visible()
+    await page.locator("#playground-view").click()
+    await expect(page.locator("#playground-ring")).to_be_visible()
+    await expect(page.locator("#playground-ring")).to_have_value("classic")
+
+    crash, restart = fault_button(page, "Server-1", "crash"), page.locator("[data-act=restart]").first
+    controls = (crash, restart, page.locator("[data-act=remove]").first, action_button(page, "add"))
+    for control in controls:
+        await expect(control).to_be_disabled()
+
+    # A click can still come between the start of a run in another tab and the next poll.
+    await crash.evaluate("button => { button.ariaDisabled = false; button.click(); }")
+    await expect_step(page, "refusal")
+    complaints.clear()
+
+    assert lb.call("POST", "/lb/resume").status == 200
+    await expect(crash).to_be_enabled()
+    assert await page.locator("#story-now").get_attribute("data-kind") != "refusal"
+    for control in controls:
+        await expect(control).to_be_enabled()
+
+    await page.locator("#playground-reset").click()
+    await expect_step(page, "")
 
 
 async def test_playground_is_accessible_and_folds(page):

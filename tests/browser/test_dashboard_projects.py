@@ -45,6 +45,20 @@ async def test_services_are_grouped_by_project(page: Page, tmp_path: Path) -> No
         await page.goto("about:blank")
 
 
+async def test_second_service_gives_the_open_page_the_banner_of_the_overview(
+    page: Page, tmp_path: Path
+) -> None:
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        assert_succeeds(await asyncio.to_thread(run_in, write_project(tmp_path, "blog", ["posts"]), lb, "up"))
+        await visit_dashboard(page, lb)
+        await expect(page.locator("#place b")).to_have_text("posts")
+
+        assert_succeeds(await asyncio.to_thread(run_in, write_project(tmp_path, "shop", ["store"]), lb, "up"))
+        await expect(page.locator("#services")).to_be_visible()
+        await expect(page.locator("#verdict")).not_to_contain_text("posts", use_inner_text=True)
+        await page.goto("about:blank")
+
+
 async def test_failed_deployment_leaves_the_banner_green(page: Page, tmp_path: Path) -> None:
     with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
         for command, status in ((replica_command("plain"), 0), ("false", 1)):

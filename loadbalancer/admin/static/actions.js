@@ -1,7 +1,7 @@
 // Dashboard actions. Each one asks for confirmation, sends one request and shows the outcome.
 
 import { call } from "./api.js";
-import { ask } from "./dialog.js";
+import { runDialog } from "./dialog.js";
 import { count, element, time } from "./format.js";
 import { callWith } from "./plan.js";
 
@@ -20,125 +20,103 @@ function toMembershipRequest({ n, hostnames }) {
 }
 
 /**
- * For each action: its confirmation dialog, progress label, request and result message. One that may cost something has a
- * `request` instead of `send`, and its dialog shows the plan of that.
+ * For each action: what `runDialog` takes, and `done` if the response is no sentence. One whose effect depends on the service has a `request`
+ * instead of `send`, and its dialog shows the plan of that.
  */
-export const ACTIONS = {
+const ACTIONS = {
   add: () => ({
-    question: {
-      title: "Add replicas",
-      text: "The replicas start in parallel and enter rotation together.",
-      confirm: (values) => `Add ${toMembershipRequest(values).n || ""}`.trim(),
-      fields: [amount, names("Optional, separated by commas. The rest get generated names.")],
-    },
+    title: "Add replicas",
+    text: "The replicas start in parallel and enter rotation together.",
+    confirm: (values) => `Add ${toMembershipRequest(values).n || ""}`.trim(),
+    fields: [amount, names("Optional, separated by commas. The rest get generated names.")],
     progress: (values) => `Adding ${count(toMembershipRequest(values).n, "replica")}`,
     send: (values) => call("POST", "/lb/replicas", toMembershipRequest(values)),
     done: (members) => `done. The service now has ${members.N} (${members.replicas.join(", ")}).`,
   }),
   remove: (hostname) => ({
-    question: {
-      title: hostname ? `Remove ${hostname}` : "Remove replicas",
-      text: "Removed replicas drain their requests and stop. Their keys move to the remaining replicas.",
-      confirm: (values) => (hostname ? "Remove" : `Remove ${toMembershipRequest(values).n || ""}`.trim()),
-      danger: true,
-      fields: hostname ? [] : [amount, names("Optional, separated by commas. After these, replicas that are down are removed first, then the newest.")],
-    },
+    title: hostname ? `Remove ${hostname}` : "Remove replicas",
+    confirm: (values) => (hostname ? "Remove" : `Remove ${toMembershipRequest(values).n || ""}`.trim()),
+    danger: true,
+    fields: hostname ? [] : [amount, names("Optional, separated by commas. After these, replicas that are down are removed first, then the newest.")],
     progress: (values) => `Removing ${hostname ?? count(toMembershipRequest(values).n, "replica")}`,
     request: (values) => ["POST", "/lb/replicas/remove", hostname ? { n: 1, hostnames: [hostname] } : toMembershipRequest(values)],
     done: (members) => `done. The service now has ${count(members.N, "replica")}.`,
   }),
   restart: (hostname) => ({
-    question: {
-      title: `Restart ${hostname}`,
-      text: "A new replica of the same version starts and takes over when it is ready. No requests are dropped.",
-      confirm: "Restart",
-    },
+    title: `Restart ${hostname}`,
+    confirm: "Restart",
     progress: () => `Restarting ${hostname}`,
     request: () => ["POST", `/lb/replicas/${encodeURIComponent(hostname)}/restart`],
-    done: () => `${hostname} was restarted`,
+    done: (result) => (result.is_finishing_job ? "it restarts once it has finished its job" : "done"),
   }),
   scale: ({ name, desired }) => ({
-    question: {
-      title: `Scale ${name}`,
-      text: "New workers start in parallel. Removed workers get SIGTERM, and may finish their jobs.",
-      confirm: ({ replicas }) => `Scale to ${replicas}`,
-      fields: [{ name: "replicas", label: "Workers", type: "number", min: 0, max: 1000, step: 1, value: desired, required: true }],
-    },
+    title: `Scale ${name}`,
+    confirm: ({ replicas }) => `Scale to ${replicas}`,
+    fields: [{ name: "replicas", label: "Workers", type: "number", min: 0, max: 1000, step: 1, value: desired, required: true }],
     progress: ({ replicas }) => `Scaling ${name} to ${replicas}`,
     request: ({ replicas }) => ["POST", `/lb/processes/${encodeURIComponent(name)}/scale`, { replicas: Number(replicas) }],
     done: () => "done",
   }),
-  "restart-worker": (hostname) => {
-    const restart = ACTIONS.restart(hostname);
-    return { ...restart, question: { ...restart.question, text: "A new worker of the same version replaces it." } };
-  },
   "run-cron": (name) => ({
-    question: { title: `Run ${name} now`, text: "The job runs once in the current version. Its schedule does not change.", confirm: "Run" },
+    title: `Run ${name} now`,
+    text: "The job runs once in the current version. Its schedule does not change.",
+    confirm: "Run",
     progress: () => `Starting ${name}`,
     send: () => call("POST", `/lb/cron/${encodeURIComponent(name)}/run`),
     done: ({ id }) => `started as ${id}`,
   }),
   deploy: ({ hasImage }) => ({
-    question: {
-      title: "Deploy a version",
-      text: "The new version is rolled out to all replicas. Leave the fields unchanged for a rolling restart.",
-      confirm: "Deploy",
-      // No field changes which replicas go, so typing does not repeat the inspection.
-      plan: () => ["POST", "/lb/deploy"],
-      fields: [
-        ...(hasImage ? [{ name: "image", label: "Image", hint: "Leave empty to keep the current image." }] : []),
-        { name: "command", label: "Command", hint: "Leave empty to keep the current command." },
-        { name: "env", label: "Environment", rows: 3, hint: "NAME=VALUE, one per line. NAME alone removes the variable." },
-        { name: "batch", label: "Batch size", type: "number", min: 1, max: 1000, step: 1, value: 1 },
-        { name: "canary", label: "Canary percentage", type: "number", min: 1, max: 100, step: 1, value: 10 },
-        { name: "bake", label: "Bake time in seconds", type: "number", min: 0, max: 86400, step: "any", value: 10 },
-      ],
-    },
+    title: "Deploy a version",
+    text: "The new version is rolled out to all replicas. Leave the fields unchanged for a rolling restart.",
+    confirm: "Deploy",
+    // No field changes which replicas go, so typing does not repeat the inspection.
+    plan: () => ["POST", "/lb/deploy"],
+    fields: [
+      ...(hasImage ? [{ name: "image", label: "Image", hint: "Leave empty to keep the current image." }] : []),
+      { name: "command", label: "Command", hint: "Leave empty to keep the current command." },
+      { name: "env", label: "Environment", rows: 3, hint: "NAME=VALUE, one per line. NAME alone removes the variable." },
+      { name: "batch", label: "Batch size", type: "number", min: 1, max: 1000, step: 1, value: 1 },
+      { name: "canary", label: "Canary percentage", type: "number", min: 1, max: 100, step: 1, value: 10 },
+      { name: "bake", label: "Bake time in seconds", type: "number", min: 0, max: 86400, step: "any", value: 10 },
+    ],
     progress: () => "Deploying",
     request: (values) => ["POST", "/lb/deploy", deployment(values)],
     done: (state) => `the deployment of version ${state.to.version} has started`,
   }),
   "roll-back": (version) => ({
-    question: {
-      title: "Roll back",
-      text: version ? `All replicas are rolled back to version ${version}.` : "The deployment stops, and its replicas are removed.",
-      confirm: "Roll back",
-      danger: true,
-    },
+    title: "Roll back",
+    text: version ? `All replicas are rolled back to version ${version}.` : "The deployment stops, and its replicas are removed.",
+    confirm: "Roll back",
+    danger: true,
     progress: () => "Rolling back",
     request: () => ["DELETE", version ? `/lb/deploy?version=${version}` : "/lb/deploy"],
     done: () => "the rollback has started",
   }),
   pause: () => ({
-    question: {
-      title: "Pause all requests",
-      text: "Requests are queued until the time is up or you resume.",
-      confirm: ({ seconds }) => (Number(seconds) > 0 ? `Pause for ${Number(seconds)} s` : "Pause"),
-      danger: true,
-      fields: [{ name: "seconds", label: "Seconds", type: "number", min: 0.1, max: 3600, step: "any", value: 30, required: true }],
-    },
+    title: "Pause all requests",
+    text: "Requests are queued until the time is up or you resume.",
+    confirm: ({ seconds }) => (Number(seconds) > 0 ? `Pause for ${Number(seconds)} s` : "Pause"),
+    danger: true,
+    fields: [{ name: "seconds", label: "Seconds", type: "number", min: 0.1, max: 3600, step: "any", value: 30, required: true }],
     progress: () => "Pausing",
     send: ({ seconds }) => call("POST", "/lb/pause", { seconds: Number(seconds) }),
-    done: (message) => message,
   }),
   resume: ({ isMoved = false } = {}) => ({
-    question: {
-      title: "Resume",
-      text: isMoved
-        ? "This calls off the move, and starts the whole project on this server again. Its workers and cron jobs would then run beside those of the new server."
-        : "Requests are forwarded to the replicas again.",
-      confirm: "Resume",
-      danger: isMoved,
-    },
+    title: "Resume",
+    text: isMoved
+      ? "This calls off the move, and starts the whole project on this server again. Its workers and cron jobs would then run beside those of the new server."
+      : "Requests are forwarded to the replicas again.",
+    confirm: "Resume",
+    danger: isMoved,
     progress: () => "Resuming",
     send: () => call("POST", "/lb/resume"),
-    done: (message) => message,
   }),
   "sign-out": () => ({
-    question: { title: "Sign out", text: "You will need the admin token to sign in again.", confirm: "Sign out" },
+    title: "Sign out",
+    text: "You will need the admin token to sign in again.",
+    confirm: "Sign out",
     progress: () => "Signing out",
     send: () => call("DELETE", "/lb/session"),
-    done: (message) => message,
     after: () => location.reload(),
   }),
 };
@@ -160,31 +138,23 @@ function deployment({ image = "", command, env, batch, canary, bake }) {
 }
 
 /** Confirm and run an action, then show its outcome. The subject is what the entry in `ACTIONS` takes. */
-export async function act(name, subject, entered) {
-  const action = ACTIONS[name](subject);
-  const values = await ask({ plan: action.request, ...action.question }, entered);
-  if (values === null) return;
-  const line = element("li", { class: "doing", text: `${time(new Date())} ${action.progress(values)}…` });
+export async function act(name, subject) {
+  const action = { done: String, ...ACTIONS[name](subject) };
+  const send = (values, consent) => callWith(action.request(values), `consent=${consent}`);
   clearOutcomes();
-  outcomes.prepend(line);
+  const sent = await runDialog({ plan: action.request, send, ...action });
+  if (sent === null) return;
 
-  function askAgain() {
-    line.remove();
-    act(name, subject, values);
-  }
+  // The user may have closed the dialog before the response.
+  const progress = action.progress(sent.values);
+  const line = element("li", { class: "doing", text: `${time(new Date())} ${progress}…` });
+  outcomes.prepend(line);
   try {
-    const request = action.request?.(values);
-    if (request && values.consent === undefined) {
-      await callWith(request, "check=true"); // This prompts for the token if the plan needs it.
-      return askAgain();
-    }
-    const message = await (request ? callWith(request, `consent=${values.consent}`) : action.send(values));
-    finish(line, "good", `${action.progress(values)}: ${action.done(message)}`);
+    finish(line, "good", `${progress}: ${action.done(await sent.response)}`);
     setTimeout(() => line.remove(), SUCCESS_MS);
     action.after?.();
   } catch (error) {
-    if (error.code === "confirmation_required") return askAgain(); // A cost is new since the plan.
-    finish(line, "bad", `${action.progress(values)} failed: ${error.message}`);
+    finish(line, "bad", `${progress} failed: ${error.message}`);
   }
 }
 
@@ -195,7 +165,7 @@ export function clearOutcomes() {
 
 function finish(line, kind, text) {
   line.className = kind;
-  const dismiss = element("button", { type: "button", class: "plain", "aria-label": `Dismiss: ${text}`, text: "×" });
+  const dismiss = element("button", { class: "plain", "aria-label": `Dismiss: ${text}`, text: "×" });
   dismiss.addEventListener("click", () => line.remove());
   line.replaceChildren(`${time(new Date())} ${text}`, dismiss);
 }

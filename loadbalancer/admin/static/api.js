@@ -34,10 +34,10 @@ export function onSignIn(ask) {
  * Send a request and return the `message` of its response. Prompts for the token if the session has expired.
  * @throws {RequestError}
  */
-export async function call(method, path, body, maySignIn = path !== "/lb/session") {
+export async function call(method, path, body) {
   for (;;) {
     const response = await send(method, path, body);
-    if (response.status === 401 && maySignIn) {
+    if (response.status === 401 && path !== "/lb/session") {
       await signIn();
       continue;
     }

@@ -80,7 +80,7 @@ function renderDetails(record, version, { checks = [] }, showsCommit) {
 }
 
 function renderActions(record, version, latest) {
-  const button = (action, text, label) => element("button", { type: "button", "data-act": action, value: record.version, "aria-label": label, text });
+  const button = (action, text, label) => element("button", { "data-act": action, value: record.version, "aria-label": label, text });
   const buttons = [];
 
   // During a rollout, the old version is still the current one, and it is the only one to roll back to.

@@ -63,7 +63,8 @@ export class Deployment {
 
 /** Return the subject of a deployment's commit, or its changes if it has no commit of its own. */
 function summarize(deployment, records) {
-  const record = records.find(({ id }) => id === deployment.id);
+  // A rollback is reported as the reversal of an earlier deployment, whose record has the commit.
+  const record = records.find(({ id, version }) => id <= deployment.id && version === deployment.to.version);
   if (!record?.commit) return null;
   return hasNewCommit(record, records) ? record.commit_subject : record.changes.join(", ");
 }

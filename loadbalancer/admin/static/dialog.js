@@ -1,90 +1,128 @@
-// The shared confirmation dialog, with optional input fields.
+// The one way to run a dialog. It stays open until the server has accepted its input, and shows a refusal in place.
 
-import { element, setText } from "./format.js";
+import { element, setText, toSentence } from "./format.js";
 import { fetchPlan } from "./plan.js";
+import { withCode } from "./problem.js";
 
-const dialog = document.getElementById("dialog");
+/** Each dialog is an element of its own, so that the sign-in can open above another one and leave its input alone. */
+let dialogCount = 0;
 
 /**
- * Show the dialog. Resolves to the field values by name, or to null if the user cancels. With `plan`, they include
- * the `consent` to its costs, unless the plan could not be fetched.
+ * Show a dialog until its request has succeeded, or the user closes it.
  * @param {Object} question
  * @param {string} question.title
- * @param {string} question.text - describes what will happen
+ * @param {string} [question.text] - what holds in every case; the plan says the rest
  * @param {string|function(Object): string} question.confirm - the label of the confirm button, or a function that
  *   builds it from the field values
+ * @param {function(Object): string} question.progress - builds its label for the time of the request
+ * @param {function(Object, string): Promise} question.send - sends the field values, with the consent to the plan's costs
  * @param {boolean} [question.danger] - whether the action is destructive
- * @param {Element} [question.warning] - shown above the fields, where a long form cannot push it out of view
+ * @param {Element} [question.advice] - shown below the text
  * @param {boolean} [question.mandatory] - whether the dialog cannot be cancelled
  * @param {Object[]} [question.fields] - each has a name, a label, and optionally a hint and input attributes
  * @param {function(Object): Array} [question.plan] - builds the request whose plan is shown from the field values
- * @param {Object} [entered] - replaces the initial values of the fields
+ * @returns {Promise<?{values: Object, response: Promise}>} the request that has succeeded or is still running, if any
  */
-export function ask({ title, text, confirm, danger = false, warning = "", mandatory = false, fields = [], plan }, entered) {
-  return new Promise((resolve) => {
-    const form = element("form", { method: "dialog" }, element("h2", { id: "dialog-title", text: title }));
-    if (text) form.append(element("p", { text }));
-    const notes = plan ? element("div", { class: "plan", role: "alert" }) : warning;
-    form.append(notes, ...fields.map(makeField));
-    if (entered) for (const { name } of fields) form.elements[name].value = entered[name];
-    const buttons = element("div", { class: "buttons" });
-    if (!mandatory) buttons.append(element("button", { type: "button", value: "no", text: "Cancel" }));
-    const confirmButton = element("button", { type: "submit" });
-    buttons.append(confirmButton);
-    form.append(buttons);
+export async function runDialog({ title, text, confirm, progress, send, danger, advice = "", mandatory, fields = [], plan }) {
+  const titleId = `dialog-title-${++dialogCount}`;
+  const forecast = element("p", { class: "forecast", role: "status" });
+  const notes = element("div", { class: "plan", role: plan && "alert" });
+  const refusal = element("p", { class: "refusal", "aria-live": "assertive" });
+  const cancelButton = element("button", { type: "button", value: "no", hidden: mandatory });
+  const confirmButton = element("button", { type: "submit" });
+  const buttons = element("div", { class: "buttons" }, cancelButton, confirmButton);
+  const heading = [element("h2", { id: titleId, text: title }), element("p", { text }), advice];
+  const form = element("form", {}, ...heading, forecast, notes, ...fields.map(makeField), refusal, buttons);
+  const dialog = element("dialog", { "aria-labelledby": titleId, closedby: mandatory && "none" }, form);
 
-    let planned;
-    let verdict = {};
-    function updateButton() {
-      const label = typeof confirm === "function" ? confirm(getValues(form)) : confirm;
-      setText(confirmButton, verdict ? (verdict.retry ?? [label, ...new Set(verdict.consequences)].join(" and ")) : "Checking…");
-      confirmButton.className = danger || verdict?.consent ? "danger" : "primary";
-      confirmButton.disabled = !verdict;
+  const getValues = () => Object.fromEntries(new FormData(form));
+  let sent = null;
+  let planKey;
+  let verdict = {};
+
+  function render() {
+    const label = typeof confirm === "function" ? confirm(getValues()) : confirm;
+    const idleLabel = verdict ? (verdict.retry ?? [label, ...new Set(verdict.consequences)].join(" and ")) : "Checking…";
+    setText(confirmButton, sent ? `${progress(sent.values)}…` : idleLabel);
+    confirmButton.className = danger || verdict?.consent ? "danger" : "primary";
+    confirmButton.disabled = !verdict || sent !== null;
+
+    // A request that was sent cannot be taken back or edited.
+    setText(cancelButton, sent ? "Close" : "Cancel");
+    for (const { name } of fields) form.elements[name].readOnly = sent !== null;
+  }
+
+  async function update({ isPlanOutdated = false } = {}) {
+    const request = form.checkValidity() ? plan?.(getValues()) : undefined;
+    const key = JSON.stringify(request);
+    if (key !== planKey || isPlanOutdated) {
+      planKey = key;
+      verdict = null;
+      render();
+      const arrived = request ? await fetchPlan(request) : { children: [] };
+      if (key !== planKey) return; // The user has edited a field meanwhile.
+
+      verdict = arrived;
+      forecast.replaceChildren(...withCode(verdict.forecast ?? ""));
+      notes.replaceChildren(...verdict.children);
+      if (isPlanOutdated) notes.scrollIntoView({ block: "nearest" });
     }
-    async function update() {
-      const request = plan?.(getValues(form));
-      const key = JSON.stringify(request);
-      if (key !== planned && form.checkValidity()) {
-        planned = key;
-        verdict = null;
-        updateButton();
-        const arrived = await fetchPlan(request);
-        if (key !== planned) return; // The user has edited a field meanwhile.
-        verdict = arrived;
-        notes.replaceChildren(...verdict.children);
-      }
-      updateButton();
+    render();
+  }
+
+  async function submit() {
+    const values = getValues();
+    sent = { values, response: send(values, verdict.consent ?? "") };
+    render();
+    try {
+      await sent.response;
+      mandatory = false;
+      dialog.close();
+    } catch (error) {
+      sent = null;
+      if (error.code === "confirmation_required") return update({ isPlanOutdated: true }); // It has a new cost.
+
+      render();
+      refusal.append(...withCode(toSentence(error.message)));
+      buttons.scrollIntoView({ block: "nearest" });
     }
-    form.addEventListener("input", update);
+  }
+
+  form.addEventListener("input", () => {
+    refusal.replaceChildren();
     update();
-
-    // Enter in a field must not accept a cost that only the button names, which may be out of view.
-    form.addEventListener("keydown", (event) => {
-      if (event.key !== "Enter" || !(event.target instanceof HTMLInputElement) || !verdict?.consent) return;
-      event.preventDefault();
-      confirmButton.focus();
-    });
-
-    let result = null;
-    form.addEventListener("submit", () => {
-      result = { ...getValues(form), consent: verdict.consent };
-    });
-    form.querySelector("button[value=no]")?.addEventListener("click", () => dialog.close());
-    dialog.oncancel = (event) => {
-      if (mandatory) event.preventDefault();
-    };
-    dialog.onclose = () => {
-      dialog.replaceChildren();
-      resolve(result);
-    };
-    dialog.replaceChildren(form);
-    if (!dialog.open) dialog.showModal();
-    selectValue(document.activeElement);
   });
-}
+  form.addEventListener("submit", async (event) => {
+    event.preventDefault();
+    refusal.replaceChildren();
+    const focused = document.activeElement;
+    await (verdict.retry ? update({ isPlanOutdated: true }) : submit());
+    if (dialog.open) focused.focus({ preventScroll: true }); // A disabled button loses the focus.
+  });
 
-function getValues(form) {
-  return Object.fromEntries(new FormData(form));
+  // Enter in a field must not accept a cost that only the button names, which may be out of view.
+  form.addEventListener("keydown", (event) => {
+    if (event.key !== "Enter" || !(event.target instanceof HTMLInputElement) || !verdict?.consent) return;
+    event.preventDefault();
+    confirmButton.focus();
+  });
+  cancelButton.addEventListener("click", () => dialog.close());
+
+  const region = document.activeElement.closest("[tabindex]");
+  document.body.append(dialog);
+  update();
+
+  // A browser that does not know `closedby` closes even a mandatory dialog.
+  do {
+    dialog.showModal();
+    selectValue(document.activeElement);
+    await new Promise((resolve) => (dialog.onclose = resolve));
+  } while (mandatory);
+  dialog.remove();
+
+  // The browser returns the focus to the button that opened the dialog, unless the action has removed that.
+  if (document.activeElement === document.body) region?.focus({ preventScroll: true });
+  return sent;
 }
 
 /** Select a field's initial value, so that typing replaces it. */
@@ -110,9 +148,4 @@ function makeField({ name, label, hint, rows, ...attributes }) {
   const field = element("div", { class: "field" }, element("label", { for: id, text: label }), input);
   if (hint) field.append(element("small", { id: `${id}-hint`, text: hint }));
   return field;
-}
-
-/** Return whether the dialog is open. */
-export function isDialogOpen() {
-  return dialog.open;
 }

@@ -125,6 +125,14 @@ export function toSentence(text) {
   return text.replace(/^[a-z](?=[a-z]* )/, (first) => first.toUpperCase()).replace(/[^.!?…]$/, "$&.");
 }
 
+/** Matches a terminal's escape sequences and control characters, and the marks that override the direction of text. */
+const CONTROLS = /\x1b(\[[0-?]*[ -/]*[@-~]|[\]PX^_][^\x07\x1b\n]*(\x07|\x1b\\)|[ -/]*[0-~])|[^\P{Cc}\t\n]|[\u202a-\u202e\u2066-\u2069]/gu;
+
+/** Return a program's output without its colours, and without anything that could hide or reorder text. */
+export function toPlainText(output) {
+  return output.replace(CONTROLS, "");
+}
+
 /** Return the text that follows a replica's name in a Swarm. Other backends have no nodes. */
 export function onNode(node) {
   return node ? ` on ${node}` : "";

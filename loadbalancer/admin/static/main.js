@@ -4,7 +4,7 @@ import { act, clearOutcomes } from "./actions.js";
 import { call, onSignIn, RequestError, session } from "./api.js";
 import { Chart, redrawAll, spanIntervals } from "./charts.js";
 import { Deployment, isInProgress } from "./deployment.js";
-import { ask, isDialogOpen } from "./dialog.js";
+import { runDialog } from "./dialog.js";
 import { addFailures, resetFailures, showResponses, showHttpVersions } from "./failures.js";
 import { element, milliseconds, number, toSentence, setText, time } from "./format.js";
 import * as journal from "./journal.js";
@@ -45,10 +45,11 @@ function forgetPast() {
 
 /** What the buttons in the header act on, by action. */
 const subjects = {};
+let canDeploy = false;
 
 const deployment = new Deployment((latest, rollbackTarget) => {
   const isDeploying = isInProgress(latest);
-  button("deploy").disabled = isDeploying;
+  canDeploy = !isDeploying;
   subjects.deploy = { hasImage: latest.to.image !== null };
 
   // A deployment that is running, or whose rollback has failed, is undone. The first one has no version before it.
@@ -57,6 +58,7 @@ const deployment = new Deployment((latest, rollbackTarget) => {
   subjects["roll-back"] = target;
   button("roll-back").hidden = latest.state === "rolling-back" || (!isUndo && target === null);
   setText(button("roll-back"), target ? `Roll back to version ${target}…` : "Cancel the deployment…");
+  show();
 });
 
 const charts = {
@@ -96,6 +98,10 @@ function show() {
     };
     for (const [name, text] of Object.entries(values)) setText(document.querySelector(`[data-value="${name}"]`), text);
     showPause();
+
+    // The result of an experiment has to belong to its settings and its replicas.
+    for (const action of ["add", "remove", "roll-back", "pause"]) button(action).disabled = state.isExperimentRunning;
+    button("deploy").disabled = state.isExperimentRunning || !canDeploy;
   });
 }
 
@@ -243,28 +249,27 @@ function setConnection(kind, text) {
 }
 
 async function askForToken() {
-  if (isDialogOpen()) await new Promise((resolve) => document.getElementById("dialog").addEventListener("close", resolve, { once: true }));
   const current = await session().catch(() => ({}));
   if (current.signed_in) return;
 
-  // A guest may go on without the token, and has only asked for something that needs it.
+  // A guest may continue without the token, and has only asked for something that needs it.
   const isGuest = current.valid === true;
-  let text = isGuest ? "This needs the admin token." : "Enter the admin token of the load balancer.";
-  for (;;) {
-    const fields = [{ name: "token", label: "Admin token", type: "password", required: true, autocomplete: "current-password" }];
-    const values = await ask({ title: "Sign in", text, warning: describeToken(current), confirm: "Sign in", mandatory: !isGuest, fields });
-    if (values === null && isGuest) throw new RequestError(401, "this needs the admin token");
-    if (values === null) continue; // A browser closes even a mandatory dialog at the second Escape.
+  const sent = await runDialog({
+    title: "Sign in",
+    text: isGuest ? "This needs the admin token." : "Enter the admin token of the load balancer.",
+    advice: describeToken(current),
+    fields: [{ name: "token", label: "Admin token", type: "password", required: true, autocomplete: "current-password" }],
+    confirm: "Sign in",
+    mandatory: !isGuest,
+    progress: () => "Signing in",
+    send: ({ token }) => call("POST", "/lb/session", { token: token.trim() }).catch((error) => {
+      throw new Error(error.message.replace(`. ${current.advice}`, "")); // The dialog already shows the advice.
+    }),
+  });
+  if (sent === null) throw new RequestError(401, "this needs the admin token");
 
-    const token = values.token.trim();
-    try {
-      await call("POST", "/lb/session", { token });
-      button("sign-out").hidden = false;
-      return;
-    } catch (error) {
-      text = toSentence(error.message.replace(`. ${current.advice}`, ""));
-    }
-  }
+  await sent.response;
+  button("sign-out").hidden = false;
 }
 
 /** Return the paragraph that says how to get the token. */

@@ -1,7 +1,7 @@
 // The log viewer, which shows the recent output of a replica or a job, and follows new lines.
 
 import { open } from "./api.js";
-import { dateTime, imageName, toSentence, setText } from "./format.js";
+import { dateTime, imageName, toPlainText, toSentence, setText } from "./format.js";
 
 /** The number of lines to load initially, and the maximum number to keep. */
 const [INITIAL_LINES, MAX_LINES] = [200, 2000];
@@ -70,7 +70,7 @@ async function showOutput(filter, title, facts) {
 /** Append lines, and keep scrolling if the view is at the bottom. */
 function add(texts) {
   const atEnd = lines.scrollHeight - lines.scrollTop - lines.clientHeight < 30;
-  lines.append(...texts.map((text) => `${text}\n`));
+  lines.append(...texts.map((text) => `${toPlainText(text)}\n`));
   while (lines.childNodes.length > MAX_LINES) lines.firstChild.remove();
   if (atEnd) lines.scrollTop = lines.scrollHeight;
 }

@@ -2,12 +2,12 @@
 // The plan in a dialog: the notes that the command line would print, and the costs that its button accepts.
 
 import { call } from "./api.js";
-import { element } from "./format.js";
+import { element, toSentence } from "./format.js";
 import { renderProblem, withCode } from "./problem.js";
 
 /** @typedef {[method: string, path: string, body?: object]} Request */
 /** @typedef {{code: string, cost?: string, message: string, problem?: Parameters<typeof renderProblem>[0]}} Note */
-/** @typedef {{consent?: string, consequences?: string[], retry?: string}} Verdict - `retry` labels a failure */
+/** @typedef {{consent?: string, consequences?: string[], forecast?: string, retry?: string}} Verdict */
 
 /**
  * The words on the button, by the code of a note or else by its cost.
@@ -24,31 +24,30 @@ const CONSEQUENCES = {
  * Send a request with one more query parameter.
  * @param {Request} request
  * @param {string} parameter
- * @param {boolean} [maySignIn]
  */
-export function callWith([method, path, body], parameter, maySignIn) {
-  return call(method, path + (path.includes("?") ? "&" : "?") + parameter, body, maySignIn);
+export function callWith([method, path, body], parameter) {
+  return call(method, path + (path.includes("?") ? "&" : "?") + parameter, body);
 }
 
 /**
- * Make the dry run of `request`, and return what the dialog shows for it.
+ * Make the dry run of `request`, and return what the dialog shows for it. After a failure, `retry` labels its button.
  * @param {Request} request
  * @returns {Promise<Verdict & {children: (Node | string)[]}>}
  */
 export async function fetchPlan(request) {
   try {
-    // The prompt for the token needs the dialog, which is in use.
-    /** @type {{notes: Note[], costs: string[]}} */
-    const { notes, costs } = await callWith(request, "check=true", false);
+    /** @type {{notes: Note[], costs: string[], forecast?: string[]}} */
+    const { notes, costs, forecast = [] } = await callWith(request, "check=true");
     return {
       consent: costs.join(),
+      forecast: forecast.map(toSentence).join(" "),
       consequences: notes.flatMap(({ code, cost }) => (cost ? (CONSEQUENCES[code] ?? CONSEQUENCES[cost]) : [])),
       children: notes.flatMap(({ message, problem }) =>
         problem ? renderProblem(problem) : element("p", {}, ...withCode(message)),
       ),
     };
   } catch (error) {
-    const { status, message } = /** @type {import("./api.js").RequestError} */ (error);
-    return status === 401 ? { retry: "Sign in", children: [] } : { retry: "Check again", children: withCode(message) };
+    const message = toSentence(/** @type {Error} */ (error).message);
+    return { retry: "Check again", children: [element("p", {}, ...withCode(message))] };
   }
 }

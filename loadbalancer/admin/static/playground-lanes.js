@@ -85,7 +85,6 @@ class Lane {
   constructor({ hostname, number }, inject) {
     this.buttons = Object.entries(BUTTONS).map(([fault, text]) => {
       const button = element("button", {
-        type: "button",
         "data-fault": fault,
         "aria-label": `${text} ${hostname}`,
         text,
@@ -123,7 +122,7 @@ class Lane {
     const { hostname } = replica;
     const state = showBadge(this.badge, replica);
     showHeartbeats(this.heartbeats, scene.heartbeats[hostname]);
-    this.#showFaults(replica, scene.faults, state);
+    this.#showFaults(replica, scene, state);
 
     const recent = scene.recent.filter((result) => result.replica === hostname);
     const share = recent.length / (scene.recent.length || 1);
@@ -147,12 +146,12 @@ class Lane {
 
   /**
    * @param {Replica} replica
-   * @param {Fault[]} allFaults
+   * @param {Scene} scene
    * @param {string} state
    */
-  #showFaults(replica, allFaults, state) {
+  #showFaults(replica, scene, state) {
     // A frozen instance keeps running for a while beside its replacement. Events abbreviate the ID.
-    const faults = allFaults.filter(({ hostname }) => hostname === replica.hostname);
+    const faults = scene.faults.filter(({ hostname }) => hostname === replica.hostname);
     const own = faults.find(({ id }) => replica.id && id.startsWith(replica.id))?.fault;
     const earlier = faults.length ? "replaced" : "";
     setText(this.fault, own ? FAULT_NAMES[own] : earlier);
@@ -162,7 +161,8 @@ class Lane {
     const isRunning = !["starting", "down", "draining"].includes(state);
     for (const button of this.buttons) {
       const { fault } = button.dataset;
-      button.setAttribute("aria-disabled", String(fault === "none" ? !faults.length : !isRunning));
+      const isPossible = fault === "none" ? faults.length : isRunning;
+      button.setAttribute("aria-disabled", String(!isPossible || scene.isExperimentRunning));
       button.classList.toggle("active", fault === own);
     }
   }

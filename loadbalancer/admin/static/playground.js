@@ -59,7 +59,7 @@ const POLL_INTERVAL_MS = 200;
 const RECENT_SECONDS = 3;
 
 /** How long the page says why a command was refused. */
-const REFUSAL_MS = 8000;
+const REFUSAL_SECONDS = 8;
 
 /** @type {Sentence} */
 const RESETTING = { kind: "reset", level: "busy", text: "Resetting: new replicas are replacing the used ones…" };
@@ -95,9 +95,8 @@ export class Playground {
   #results = [];
   /** @type {Map<string, Result>} */
   #users = new Map();
-  /** @type {Sentence | null} */
+  /** @type {(Sentence & {at: number}) | null} */
   #refusal = null;
-  #refusedAt = 0;
 
   #ring = new UserRingView(panel, () => this.show());
   #lanes = new Lanes(find("lanes"), find("wires"), (hostname, fault) =>
@@ -124,10 +123,13 @@ export class Playground {
     boundedField.addEventListener("change", () => update({ bounded: boundedField.checked }));
 
     runButton.addEventListener("click", () => {
+      // The button is blocked until the next poll has given it its new label.
+      if (runButton.ariaDisabled) return;
+      runButton.ariaDisabled = "true";
       this.#command(isRunning(this.#poll) ? "DELETE" : "POST", "/lb/playground/experiment");
     });
     viewButton.addEventListener("click", () => {
-      setText(viewButton, panel.classList.toggle("experiment") ? "Back to the replicas" : "Experiment");
+      toggleView();
       this.show();
     });
     find("playground-reset").addEventListener("click", () => this.#reset());
@@ -186,8 +188,11 @@ export class Playground {
 
     /** @type {Sentence[]} */
     const sentences = outage ? [...steps, { kind: "outage", level: "bad", text: outage }] : steps;
-    const isRecent = performance.now() - this.#refusedAt < REFUSAL_MS;
-    return this.#refusal && isRecent ? [...sentences, this.#refusal] : sentences;
+
+    // What happens after a refusal outdates it, as the end of a run does.
+    const refusal = this.#refusal;
+    const isCurrent = refusal && this.#now() - refusal.at < REFUSAL_SECONDS && steps.every(({ at }) => at < refusal.at);
+    return isCurrent ? [...sentences, refusal] : sentences;
   }
 
   /** @param {Poll} poll */
@@ -268,9 +273,9 @@ export class Playground {
    */
   async #send(method, path, body) {
     this.#refusal = null;
+    const at = this.#now();
     await call(method, path, body).catch((/** @type {Error} */ error) => {
-      this.#refusal = { kind: "refusal", level: "bad", text: toSentence(error.message), time: Date.now() / 1000 };
-      this.#refusedAt = performance.now();
+      this.#refusal = { kind: "refusal", level: "bad", text: toSentence(error.message), time: Date.now() / 1000, at };
     });
   }
 
@@ -280,6 +285,8 @@ export class Playground {
     this.#poll = poll;
     this.#polledAt = performance.now();
     this.fleet.clicked = poll?.clicked ?? [];
+    this.fleet.isExperimentRunning = isRunning(poll);
+    if (!before && isRunning(poll)) toggleView();
 
     const hasSessionEnded = before?.session && before.session.id !== poll?.session?.id;
     if (hasSessionEnded) {
@@ -322,12 +329,17 @@ function isRunning(poll) {
   return poll?.experiments.at(-1)?.state === "running";
 }
 
+function toggleView() {
+  setText(viewButton, panel.classList.toggle("experiment") ? "Back to the replicas" : "Experiment");
+}
+
 /** @param {Poll} poll */
 function showControls(poll) {
   setText(sendButton, poll.sending ? "Stop traffic" : "Start traffic");
   sendButton.classList.toggle("primary", !poll.sending);
   setText(runButton, isRunning(poll) ? "Stop the run" : "Send 10,000 requests");
   runButton.classList.toggle("primary", !isRunning(poll));
+  runButton.ariaDisabled = null;
   hedgingField.checked = poll.hedging;
   boundedField.checked = poll.bounded;
 
@@ -342,6 +354,9 @@ function showControls(poll) {
     control.toggleAttribute("disabled", isRunning(poll));
   }
   ringField.disabled = boundedField.disabled = isRunning(poll) || !poll.has_ring;
+
+  // Another ring also moves the named users, so both views show it.
+  ringField.parentElement?.classList.toggle("for-experiment", poll.ring === "default");
 }
 
 /**

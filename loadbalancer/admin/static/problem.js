@@ -1,6 +1,6 @@
 // The parts of a problem, as the command line shows them: what has failed, the program's lines, and the remedies.
 
-import { element } from "./format.js";
+import { element, toPlainText } from "./format.js";
 
 /** Return the elements for the `problem` field of a response. */
 export function renderProblem({ summary, output, remedies }) {
@@ -9,7 +9,7 @@ export function renderProblem({ summary, output, remedies }) {
 
 /** Return a block with a program's own lines. */
 export function renderOutput(lines) {
-  return lines.length ? element("samp", { class: "program-output", text: lines.join("\n") }) : "";
+  return lines.length ? element("samp", { class: "program-output", text: toPlainText(lines.join("\n")) }) : "";
 }
 
 /** Return the lines of an `output` field, as `split_output` does on the server. */

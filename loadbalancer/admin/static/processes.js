@@ -51,7 +51,7 @@ function renderType({ name, up, desired }) {
 function renderWorker(type, { hostname, node, state, condition, version, restarts, since, reason }, resources) {
   const actions = [
     button("output", hostname, "Logs", `Logs of ${hostname}`),
-    button("restart-worker", hostname, "Restart…", `Restart ${hostname}…`, state === "starting" || state === "draining"),
+    button("restart", hostname, "Restart…", `Restart ${hostname}…`, state === "starting" || state === "draining"),
   ];
   const badge = element("span", { class: "badge", "data-state": condition ?? state, text: condition ?? state });
   const age = duration((Date.now() - Date.parse(since)) / 1000);
@@ -73,7 +73,7 @@ function renderJob({ name, schedule, timezone, last_run: last, next_time: next, 
 }
 
 function button(action, value, text, label, disabled = false) {
-  return element("button", { type: "button", "data-act": action, value, "aria-label": label, disabled, text });
+  return element("button", { "data-act": action, value, "aria-label": label, disabled, text });
 }
 
 function getClass(title) {

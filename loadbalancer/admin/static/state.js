@@ -31,6 +31,7 @@ export class State {
     this.ring = null;
     /** @type {string[]} The replicas whose latest trouble comes from a click in the playground. */
     this.clicked = [];
+    this.isExperimentRunning = false;
     /** The memory and CPU of each replica and worker, by hostname. */
     this.usage = {};
     /** Each replica's request counts of the last minute, by hostname. */

@@ -90,7 +90,7 @@ export class Table {
     for (const column of COLUMNS) {
       const cell = element("th", { scope: "col", class: [column.figure ? "figure" : "", column.key].join(" ").trim() });
       if (column.value) {
-        const button = element("button", { type: "button", text: column.title });
+        const button = element("button", { text: column.title });
         button.addEventListener("click", () => this.sortBy(column));
         cell.append(button);
       } else {
@@ -102,6 +102,7 @@ export class Table {
   }
 
   sortBy(column) {
+    this.sort.column.head.removeAttribute("aria-sort");
     this.sort = { column, up: this.sort.column === column ? !this.sort.up : true };
     this.order();
   }
@@ -125,13 +126,12 @@ export class Table {
   /** Render the state. */
   show(state) {
     this.state = state;
-    let changed = false;
     for (const [hostname, row] of this.rows) {
       if (!state.replicas.has(hostname)) {
         this.visibilityObserver.unobserve(row.element);
+        if (row.element.contains(document.activeElement)) this.body.closest(".scroll").focus({ preventScroll: true });
         row.element.remove();
         this.rows.delete(hostname);
-        changed = true;
       }
     }
     for (const hostname of state.replicas.keys()) {
@@ -140,9 +140,8 @@ export class Table {
       this.rows.set(hostname, row);
       this.visibilityObserver.observe(row.element);
       row.drawHistory(this.histories[hostname] ?? []);
-      changed = true;
     }
-    if (changed) this.order();
+    this.order();
     this.waiting = [...this.rows.values()];
     this.renderBatch();
   }
@@ -160,10 +159,7 @@ export class Table {
 
   order() {
     const { column, up } = this.sort;
-    for (const item of COLUMNS) {
-      if (item === column) item.head.setAttribute("aria-sort", up ? "ascending" : "descending");
-      else item.head.removeAttribute("aria-sort");
-    }
+    column.head.ariaSort = up ? "ascending" : "descending";
     if (!this.state) return;
     const sign = up ? 1 : -1;
     const rows = [...this.rows.values()].map((row) => ({ row, record: this.state.replicas.get(row.hostname) }));
@@ -173,9 +169,11 @@ export class Table {
       const order = typeof a === "string" ? a.localeCompare(b, "en", { numeric: true }) : a - b;
       return sign * order || left.record.number - right.record.number;
     });
+    if (rows.every(({ row }, index) => row.element === this.body.children[index])) return;
+
     const focused = document.activeElement;
     this.body.append(...rows.map(({ row }) => row.element));
-    if (focused !== document.activeElement) focused.focus();
+    if (focused !== document.activeElement) focused.focus({ preventScroll: true });
   }
 }
 
@@ -200,7 +198,7 @@ class Row {
     this.cells.heartbeats.append((this.heartbeats = element("span", { class: "beats" })));
     for (const [act, title] of [["output", "Logs"], ["restart", "Restart…"], ["remove", "Remove…"]]) {
       const label = title.endsWith("…") ? `${title.slice(0, -1)} ${hostname}…` : `${title} of ${hostname}`;
-      this.cells.actions.append(element("button", { type: "button", "data-act": act, "aria-label": label, text: title }));
+      this.cells.actions.append(element("button", { "data-act": act, "aria-label": label, text: title }));
     }
     this.picture = element("div", { role: "img", "aria-label": "requests per second" });
     this.cells.minutes.append(this.picture);
@@ -244,8 +242,9 @@ class Row {
     const notes = [trouble, describeAvoidance(record), describeZeroWeight(record, inFlight, lastMinute), describeAbandoned(lastMinute)];
     setText(cells.reason, notes.filter(Boolean).join("\n"));
     const busy = record.state === "starting" || record.state === "draining";
-    const restart = cells.actions.querySelector("[data-act=restart]");
-    if (restart.disabled !== busy) restart.disabled = busy;
+    const [, restart, remove] = cells.actions.children;
+    restart.toggleAttribute("disabled", busy || fleet.isExperimentRunning);
+    remove.toggleAttribute("disabled", fleet.isExperimentRunning);
   }
 
   /** Store the history, and draw it if the row is visible. */
