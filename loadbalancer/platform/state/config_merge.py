@@ -125,7 +125,9 @@ def describe_version_changes(
     masks = collect_masks(older.spec, newer.spec)
     changes += [f"variable {masks.get(name, name)} {_name_edit(edit)}" for name, edit in variables.items()]
     changes += [f"{format_keys([key])} changed" for key in keys if key not in options]
-    if changes:
+
+    # A new version needs an explanation, but a return to an earlier one does not.
+    if changes or newer.number < older.number:
         return changes
     return ["start-timeout changed" if has_new_timeout else "a restart"]
 

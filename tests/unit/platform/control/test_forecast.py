@@ -74,14 +74,15 @@ async def test_deployment_and_rollback_name_a_gap(world, order):
     )
 
 
-async def test_rollback_says_that_the_password_stays(world):
+@pytest.mark.parametrize(("image", "changes"), [("shop:2", ["image changed"]), ("shop:1", [])])
+async def test_rollback_says_that_the_password_stays(world, image, changes):
     await start(world, service_table("shop"))
-    await world.apply(service_table("shop", image="shop:2", basic_auth=[ANN_ENTRY]))
+    await world.apply(service_table("shop", image=image, basic_auth=[ANN_ENTRY]))
     await world.settle()
     assert "does not restore basic-auth" in await fetch_forecast(world, "deploy", method="DELETE")
 
     await world.call("DELETE", "/shop/deploy")
     await world.settle()
     restored, undone, *_ = (await world.call("GET", "/shop/versions"))["deployments"]
-    assert undone["changes"] == ["image changed", "basic-auth changed"]
-    assert restored["changes"] == ["image changed"]
+    assert undone["changes"] == [*changes, "basic-auth changed"]
+    assert restored["changes"] == changes
