@@ -194,7 +194,9 @@ async def test_focus_stays_in_the_table_when_its_row_is_removed(page, lb, is_dia
     assert lb.call("POST", "/add", {"n": 1, "hostnames": ["green"]}).status == 200
     await open_dashboard(page, lb)
     button = replica_row(page, "green").locator("[data-act=remove]")
+    await expect(button).to_be_visible()
     await button.focus()
+    await expect(button).to_be_focused()
     if is_dialog_open:
         await button.press("Enter")
         await expect(page.locator(".forecast")).to_contain_text("green")
