@@ -88,7 +88,7 @@ def test_site_is_stored_once_and_a_small_change_writes_little(tmp_path: Path) ->
         edit = "echo edited | tee dist/film dist/index.html"
         assert_succeeds(loadbalancer("run", "--url", url_of(lb), "--", "sh", "-c", edit))
         assert (request(lb.port, "GET", "/").body, request(lb.port, "GET", "/film").body) == (b"2", film)
-        assert_succeeds(loadbalancer("rollback", "--url", url_of(lb)))
+        assert_succeeds(loadbalancer("rollback", "--yes", "--url", url_of(lb)))
         wait_until_served(lb, b"1")
         assert request(lb.port, "GET", "/film").body == film
 
