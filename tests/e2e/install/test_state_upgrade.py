@@ -274,7 +274,7 @@ def test_services_without_a_count_keep_their_three_replicas(lb: Server, tmp_path
         return f'[service.{name}]\nhost = "{name}.test"\ncommand = {command}\n{keys}'
 
     def count_replicas() -> list[int]:
-        return [lb.call("GET", f"/rep?service={name}").json["message"]["N"] for name in ("blog", "wiki")]
+        return [lb.call("GET", f"/lb/services/{name}/rep").json["message"]["N"] for name in ("blog", "wiki")]
 
     blog = write_files(tmp_path / "blog", {"lb.toml": format_table("blog"), "index.html": "1"})
     lb.run_earlier("up", "--config", str(blog / "lb.toml"))
