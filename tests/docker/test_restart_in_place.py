@@ -52,6 +52,7 @@ def test_container_outlasts_a_crash_a_restart_and_a_shutdown(fleet: str, images:
 
     assert list_containers(fleet) == [], "it has given up its name"
     assert not docker("network", "ls", "--quiet", "--filter", f"name={fleet}")
+    assert "with any data" in loadbalancer("destroy", fleet, "--backend", "docker").stdout
 
     with DockerBalancer(fleet, *STORING, replicas=1) as lb:
         assert (lb.container_ids(), serves(lb, "orders.json")) == (ids, True)

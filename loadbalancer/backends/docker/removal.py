@@ -19,7 +19,7 @@ from loadbalancer.backends.docker.client import (
     remove_container,
 )
 from loadbalancer.backends.docker.containers.config import LABEL_FLEET
-from loadbalancer.backends.docker.containers.names import KEPT_MARKER, has_marker
+from loadbalancer.backends.docker.containers.names import KEPT_MARKER, LEFT_MARKER, STOPPED_MARKER, has_marker
 from loadbalancer.backends.docker.images.pulled import PULLED_REPOSITORY
 from loadbalancer.backends.docker.images.resolver import RETAINED_REPOSITORY, get_tags, untag_image
 from loadbalancer.backends.docker.state.copy import STATE_COPY_FOLDER
@@ -139,6 +139,8 @@ def make_container_part(docker: Docker, container_id: str, name: str, grace: flo
     description = f"container {name.removeprefix('/')}"
     if has_marker(name, container_id, KEPT_MARKER):
         description += ", with the data that it has outside its volumes"
+    elif has_marker(name, container_id, STOPPED_MARKER, LEFT_MARKER):
+        description += ", with any data that it has outside its volumes"
     return make_engine_part(description, remove, grace + CALL_TIMEOUT_SECONDS)
 
 
