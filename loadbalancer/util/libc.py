@@ -9,6 +9,7 @@ import errno
 import os
 import sys
 from contextlib import suppress
+from functools import cache
 
 TRIM_THRESHOLD_BYTES, MMAP_THRESHOLD_BYTES = 64 << 20, 4 << 20
 """glibc returns free memory to the kernel only above the first size, and maps a block separately only above
@@ -16,7 +17,9 @@ the second. With its defaults, each large response faults in fresh pages, which 
 """
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # mallopt(3)
+_AT_FDCWD = -100
 _MFD_CLOEXEC = 1
+_RENAME_EXCHANGE = 2
 _RWF_NOWAIT = 8
 _SYS_PIDFD_OPEN = 434  # The number is the same on x86, ARM, POWER, s390 and RISC-V.
 
@@ -61,9 +64,19 @@ def read_without_waiting(descriptor: int, size: int) -> bytes:
     return buffer.raw[:count]
 
 
+def exchange_paths(first: str, second: str) -> None:
+    """Swap two files or directories atomically (renameat2(2)). May raise `OSError`."""
+    call_libc("renameat2", _AT_FDCWD, os.fsencode(first), _AT_FDCWD, os.fsencode(second), _RENAME_EXCHANGE)
+
+
+@cache
+def _load_libc() -> ctypes.CDLL:
+    return ctypes.CDLL(None, use_errno=True)
+
+
 def call_libc(name: str, *arguments: object) -> int:
     """Call a function of Linux's C library that returns -1 and sets `errno` when it fails."""
-    function = getattr(ctypes.CDLL(None, use_errno=True), name, None) if sys.platform == "linux" else None
+    function = getattr(_load_libc(), name, None) if sys.platform == "linux" else None
     result, error = (-1, errno.ENOSYS) if function is None else (function(*arguments), ctypes.get_errno())
     if result == -1:
         raise OSError(error, os.strerror(error))

@@ -4,6 +4,7 @@ The modules, in reading order:
 
 - `manager`: creates, deduplicates and removes version folders.
 - `store`: the on-disk layout of version folders.
+- `exchange`: swaps files and directories between two folders.
 - `index`: tells without reading them which files of a version folder are unchanged.
 - `persistent_paths`: links the paths of `persist` in each version folder to the data.
 - `file_kinds`: tells databases and uploads from generated files.

@@ -15,7 +15,8 @@ would change every version. A folder therefore has private copies while in use, 
 idle. The folder of a service that only serves static files starts out idle.
 
 An idle folder has no use for its private copies, so it hands them over to the next new folder, as its
-*donor*. Only the files that differ from the donor's are then written.
+*donor*: the new folder gets hard links, and swaps them for the donor's copies. Only the files that differ are
+then written.
 
 When a folder's index is written, all contents that the folder lists have been verified and flushed. A stored
 file that has not been modified since is not read again.
@@ -32,7 +33,8 @@ from pathlib import Path
 from typing import IO
 
 from loadbalancer.artifacts.disk import check_free_space, flush_files, list_open_files, read_blocks
-from loadbalancer.artifacts.folders.index import make_stamp, read_index, write_index
+from loadbalancer.artifacts.folders.exchange import exchange_files
+from loadbalancer.artifacts.folders.index import FolderIndex, make_stamp, read_index, write_index
 from loadbalancer.artifacts.manifest import (
     ManifestEntry,
     encode_manifest,
@@ -170,10 +172,8 @@ class FolderStore:
             for directory in directories:
                 os.mkdir(directory)
 
-            if is_idle:
-                placed = self._link_files(name, files, contents)
-            else:
-                placed = self._take_files(name, files, contents, donor) if donor else set()
+            taken = self._take_files(name, files, contents, donor) if donor and not is_idle else {}
+            placed = self._link_files(name, files, contents) if is_idle else taken.keys()
             copies = [self._copy(name, entry) for entry in files if entry.path not in placed]
 
             for entry in entries:  # Symlinks come last, so that nothing is written through one.
@@ -185,11 +185,13 @@ class FolderStore:
                 statuses = {entry.path: os.lstat(f"{top}/{entry.path}") for entry in files}
                 times = {}
             else:
-                statuses = self._set_times(name, files, previous, placed)
+                statuses = self._set_times(name, files, previous, taken)
                 times = {path: status.st_mtime_ns for path, status in statuses.items()}
 
             flush_files([*copies, *directories, str(top)])
-            write_index(self._get_index_path(name), {path: make_stamp(one) for path, one in statuses.items()})
+            write_index(
+                self._get_index_path(name), {path: make_stamp(status) for path, status in statuses.items()}
+            )
             listed = (entry.with_time(times.get(entry.path, 0)) for entry in entries)
             private_files.write_atomically(self._get_manifest_path(name), b"".join(encode_manifest(listed)))
         except BaseException:
@@ -230,7 +232,8 @@ class FolderStore:
         `contents/`.
         """
         if self._can_share(name):
-            self._share(name, {}, {})
+            private_files.write_atomically(self._get_marker_path(name), b"")
+            self._share(name, list(self.read_entries(name)), read_index(self._get_index_path(name)), {})
 
     def is_shared(self, name: str) -> bool:
         """Whether a version folder's files may be hard links to shared copies. If so, `unshare` must be
@@ -369,39 +372,64 @@ class FolderStore:
 
     def _take_files(
         self, name: str, files: Iterable[ManifestEntry], contents: Mapping[str, int], donor: str
-    ) -> set[str]:
-        """Move a donor's unchanged copies into a new folder, and return their relative paths."""
-        # A daemon that the donor's version has left behind could write through a file that it has open.
-        open_files = list_open_files(self.root / donor)
-        if open_files is None:
-            return set()
+    ) -> dict[str, os.stat_result | None]:
+        """Move a donor's unchanged copies into a new folder, and share the donor's other files.
 
-        wanted = {
-            (entry.path, _get_content_name(entry)): f"{self.root}/{name}/{entry.path}"
-            for entry in self._select_linkable(name, files, contents)
-            if f"{self.root}/{donor}/{entry.path}" not in open_files
+        Returns:
+            The status of each moved file by its relative path, or None where the move has changed it.
+        """
+        # A daemon that the donor's version has left behind could write through a path that it has open.
+        open_paths = list_open_files(self.root / donor)
+        if open_paths is None:
+            return {}
+
+        # Only the index shows that a program has changed nothing else either, such as the file's owner.
+        index = read_index(self._get_index_path(donor))
+        offered = list(self.read_entries(donor))
+        unchanged = {
+            (entry.path, _get_content_name(entry)): status
+            for entry, path, status in self._list_files(donor, offered)
+            if status.st_nlink == 1 and index.is_unchanged(entry.path, status) and path not in open_paths
         }
-        taken = self._share(donor, contents, wanted)
 
-        # If a power failure undid the donor's part of the move, both folders would have the same file.
-        directories = {path.rpartition("/")[0] for path in taken}
-        flush_files([f"{self.root}/{donor}/{directory}" for directory in directories])
-        return taken
+        wanted = []
+        statuses = {}
+        for entry in files:
+            content = _get_content_name(entry)
+            status = unchanged.get((entry.path, content))
+            if status is not None and status.st_mode == contents[content]:
+                wanted.append(entry)
+                statuses[entry.path] = status
+
+        linked = self._link_files(name, wanted, contents)
+        private_files.write_atomically(self._get_marker_path(donor), b"")
+        swapped = exchange_files(
+            f"{self.root}/{donor}", f"{self.root}/{name}", linked, index.written_at, open_paths
+        )
+        for path in linked - swapped.keys():
+            os.unlink(f"{self.root}/{name}/{path}")
+
+        self._share(donor, [entry for entry in offered if entry.path not in swapped], index, contents)
+        return {path: statuses[path] if is_same else None for path, is_same in swapped.items()}
 
     def _set_times(
-        self, name: str, files: Iterable[ManifestEntry], previous: Iterable[ManifestEntry], taken: set[str]
+        self,
+        name: str,
+        files: Iterable[ManifestEntry],
+        previous: Iterable[ManifestEntry],
+        taken: Mapping[str, os.stat_result | None],
     ) -> dict[str, os.stat_result]:
         """Set the modification times in a new folder, and return the status of each file by relative path.
 
         Args:
             previous: The files of the newest folder.
-            taken: The relative paths of the files that come from a donor.
+            taken: The result of `_take_files`.
         """
         previous_times = {(entry.path, entry.digest): entry.mtime_ns for entry in previous}
         statuses = {}
         for entry in files:
             path = f"{self.root}/{name}/{entry.path}"
-            status = os.lstat(path)
+            status = taken.get(entry.path) or os.lstat(path)
             mtime_ns = previous_times.get((entry.path, entry.digest))
             if mtime_ns and mtime_ns != status.st_mtime_ns:
                 os.utime(path, ns=(mtime_ns, mtime_ns))
@@ -416,43 +444,27 @@ class FolderStore:
         return self.has(name) and not self.is_shared(name) and not self._is_pinned(name)
 
     def _share(
-        self, name: str, verified: Mapping[str, int], wanted: Mapping[tuple[str, str], str]
-    ) -> set[str]:
-        """Replace a folder's unmodified files with hard links to the stored contents.
+        self, name: str, files: Sequence[ManifestEntry], index: FolderIndex, verified: Mapping[str, int]
+    ) -> None:
+        """Replace those of a folder's `files` that are unmodified with hard links to the stored contents. The
+        folder must be marked as shared.
 
         Args:
             verified: A result of `_verify_contents`, which need not cover this folder.
-            wanted: Where to keep a private copy instead of deleting it, by its relative path and the name of
-                its contents.
-
-        Returns:
-            The relative paths of the copies that were kept.
         """
-        files = list(self.read_entries(name))
         others = [entry for entry in files if _get_content_name(entry) not in verified]
         contents = {**verified, **self._verify_contents(others, name, others)}
-        index = read_index(self._get_index_path(name))
         temp_path = str(self._reserve_temp_path(name))
-        private_files.write_atomically(self._get_marker_path(name), b"")
 
-        kept = set()
         for entry, path, status in self._list_files(name, files):
             content = _get_content_name(entry)
             if status.st_nlink > 1 or status.st_mode != contents.get(content):
                 continue
 
-            # Only the index shows that a program has changed nothing else either, such as the file's owner.
-            if index.is_unchanged(entry.path, status):
-                destination = wanted.get((entry.path, content))
-            elif status.st_size == entry.size and _has_contents(path, entry):
-                destination = None
-            else:
-                continue
-
-            is_replaced = _replace_with_link(path, f"{self._contents}/{content}", temp_path, destination)
-            if is_replaced and destination is not None:
-                kept.add(entry.path)
-        return kept
+            if index.is_unchanged(entry.path, status) or (
+                status.st_size == entry.size and _has_contents(path, entry)
+            ):
+                _replace_with_link(path, f"{self._contents}/{content}", temp_path)
 
     def read_entries(self, name: str) -> Iterator[ManifestEntry]:
         with self._get_manifest_path(name).open("rb") as file:
@@ -518,25 +530,17 @@ def _has_contents(path: Path | str, entry: ManifestEntry) -> bool:
         return compute_blob(read_blocks(file, entry.size + 1)).digest == entry.digest
 
 
-def _replace_with_link(path: str, source: str, temp_path: str, destination: str | None) -> bool:
-    """Replace a file with a hard link to `source`, and return whether that was possible. The path exists at
-    every moment, because a backup may be reading the folder.
-
-    Args:
-        destination: A new path for the replaced file, or None to delete that file.
+def _replace_with_link(path: str, source: str, temp_path: str) -> None:
+    """Replace a file with a hard link to `source`, if that is possible. The path exists at every moment,
+    because a backup may be reading the folder.
     """
     try:
         os.link(source, temp_path)
-        if destination is not None:
-            os.link(path, destination)
         os.replace(temp_path, path)
     except OSError as error:
-        for leftover in filter(None, (temp_path, destination)):
-            Path(leftover).unlink(missing_ok=True)
+        Path(temp_path).unlink(missing_ok=True)
         if error.errno not in (*_LINK_UNSUPPORTED_ERRNOS, errno.ENOENT, errno.EACCES):
             raise
-        return False
-    return True
 
 
 def _create_file(path: Path | str, entry: ManifestEntry) -> IO[bytes]:

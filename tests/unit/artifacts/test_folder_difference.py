@@ -2,12 +2,14 @@
 
 import errno
 import os
+import subprocess
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import pytest
 
 from loadbalancer.artifacts.file_selection import build_manifest
+from loadbalancer.artifacts.folders import exchange
 from loadbalancer.artifacts.folders.index import FolderIndex, make_stamp
 from loadbalancer.artifacts.folders.manager import FolderManager
 from loadbalancer.artifacts.folders.store import FolderStore
@@ -145,6 +147,65 @@ async def test_daemon_of_an_old_version_cannot_write_into_the_new_one(service: S
     assert (third / "lib/empty").read_text() == ""
 
 
+@pytest.mark.linux("/proc, which shows that a file is not open")
+async def test_unchanged_directory_moves_as_a_whole(service: Service) -> None:
+    first = await service.deploy(FILES | {"lib/deep/same": "deep"})
+    await service.deploy({"page": "2"})
+    manifest, inode = build_manifest(first), (first / "lib").stat().st_ino
+
+    third = await service.deploy({"lib/deep/new": "new", "other/same": "edit"})
+
+    assert (third / "lib").stat().st_ino == inode
+    assert (build_manifest(first), build_manifest(third)) == (manifest, build_manifest(service.source))
+    assert len(service.store.list_unchanged(third.name)) == len(FILES) + 2
+    assert_private(third)
+
+
+@pytest.mark.parametrize(
+    "reason", ["written file", "attribute", "working directory", "removed file", "new directory"]
+)
+@pytest.mark.linux("/proc, which shows that a file is not open")
+async def test_directory_that_differs_or_is_in_use_gives_only_its_files(
+    service: Service, reason: str
+) -> None:
+    first = await service.deploy(FILES | {"lib/deep/same": "deep", "lib/deep/old": "old"})
+    await service.deploy({"page": "2"})
+    deep = first / "lib/deep"
+    if reason == "written file":
+        (deep / "upload").write_text("data")
+    elif reason == "attribute":
+        os.utime(deep, (0, 0))
+    elif reason == "removed file":
+        (service.source / "lib/deep/old").unlink()
+    elif reason == "new directory":
+        (service.source / "lib/deep/empty").mkdir()
+    names, directory, file = set(deep.iterdir()), deep.stat().st_ino, (deep / "same").stat().st_ino
+
+    with subprocess.Popen("cat", stdin=subprocess.PIPE, cwd=deep if reason == "working directory" else None):  # noqa: ASYNC220
+        third = await service.deploy({"page": "3"})
+
+    assert (set(deep.iterdir()), deep.stat().st_ino) == (names, directory)
+    assert (third / "lib/deep/same").stat().st_ino == file
+    assert build_manifest(third) == build_manifest(service.source)
+
+
+@pytest.mark.linux("/proc, which shows that a file is not open")
+async def test_both_sides_of_a_swap_are_flushed(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
+    first, _ = await deploy_twice(service)
+    events: list[object] = []
+    exchange_paths = exchange.exchange_paths
+    monkeypatch.setattr(os, "fsync", lambda file: events.append(os.fstat(file).st_ino))
+    monkeypatch.setattr(
+        exchange, "exchange_paths", lambda *paths: (events.append("swap"), exchange_paths(*paths))
+    )
+
+    third = await service.deploy({"page": "3"})
+
+    swap, listing = events.index("swap"), events.index(third.with_suffix(".listing").stat().st_ino)
+    assert {(first / "lib").stat().st_ino, first.with_suffix(".shared").stat().st_ino} <= {*events[:swap]}
+    assert {first.stat().st_ino, third.stat().st_ino} <= {*events[swap:listing]}
+
+
 async def test_restored_file_gets_the_current_time(service: Service) -> None:
     _, second = await deploy_twice(service)
     third = await service.deploy({"page": "1"})
@@ -198,22 +259,23 @@ async def test_damaged_contents_never_replace_a_good_copy(service: Service) -> N
     assert (first / "page").read_text() == "1"
 
 
-@pytest.mark.parametrize("code", [errno.EIO, errno.EACCES])
+@pytest.mark.parametrize("code", [errno.EIO, errno.EACCES, errno.EINVAL])
 @pytest.mark.linux("/proc, which shows that a file is not open")
 async def test_failure_half_way_leaves_no_file_in_two_folders(
     service: Service, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:
     first, second = await deploy_twice(service)
-    replace = os.replace
+    exchange_paths, calls = exchange.exchange_paths, []
 
-    def fail_once(source: str, destination: str) -> None:
-        if destination == str(first / "lib/same"):
+    def fail_once(old: str, new: str) -> None:
+        calls.append(old)
+        if len(calls) == 2:
             raise OSError(code, os.strerror(code))
-        replace(source, destination)
+        exchange_paths(old, new)
 
     with monkeypatch.context() as patch:
-        patch.setattr(os, "replace", fail_once)
-        if code == errno.EACCES:  # A program has made its directory read-only.
+        patch.setattr(exchange, "exchange_paths", fail_once)
+        if code != errno.EIO:  # A directory is read-only, or the file system cannot swap.
             assert_private(await service.deploy({"page": "3"}))
         else:
             with pytest.raises(BackendError):
