@@ -10,6 +10,7 @@ The modules, in reading order:
 - `time_slicing`: limits the time that background tasks take per event loop iteration.
 - `libc`: tunes malloc, and calls functions that some builds of Python lack.
 - `gc_tuning`: schedules garbage collection to keep its pauses short.
+- `lazy_imports`: libraries that are imported when they are first used.
 - `backoff`: exponential backoff.
 - `clock_and_random`: clocks and random sources, which a simulation can replace.
 - `private_files`: atomic writes of files that contain secrets.

@@ -7,7 +7,6 @@ process asks for its metrics, as any client would.
 import asyncio
 import re
 
-import aiohttp
 import structlog
 
 from loadbalancer import __version__
@@ -19,6 +18,7 @@ from loadbalancer.config.values.types import parse_listen
 from loadbalancer.errors import BackendError
 from loadbalancer.migrations.releases import OLDEST_UPGRADABLE, is_upgradable
 from loadbalancer.routing.upstream import authority
+from loadbalancer.util.lazy_imports import aiohttp
 from loadbalancer.util.urls import LOOPBACK_FOR_WILDCARD
 
 TIMEOUT_SECONDS = 10.0

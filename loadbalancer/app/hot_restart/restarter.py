@@ -43,6 +43,7 @@ from loadbalancer.errors import BackendError, ConflictError, LoadBalancerError, 
 from loadbalancer.net import fd_limit
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.standby.rotation_client import follow_rotations
+from loadbalancer.util.lazy_imports import load_aiohttp
 from loadbalancer.util.libc import create_memory_file
 from loadbalancer.util.subscribers import Subscribers
 from loadbalancer.util.tasks import BackgroundTasks, retry_attempts
@@ -204,6 +205,14 @@ class HotRestarter:
     async def _run(self, deadline: float) -> HotRestartResult:
         if sys.platform != "linux":
             raise HotRestartError("a hot restart needs Linux")
+
+        # This process follows the new one with aiohttp, which the upgrade may have replaced or removed.
+        try:
+            await load_aiohttp()
+        except Exception as error:
+            raise HotRestartError(
+                f"it cannot load the installed aiohttp ({error}); restart it normally this once"
+            ) from None
         await self._wait_until_idle(deadline)
 
         with ExitStack() as stack:

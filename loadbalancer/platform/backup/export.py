@@ -23,6 +23,7 @@ from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.config.services import is_sample
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.migrations.backups import BACKUP_FORMAT
+from loadbalancer.platform.backup.certificates import export_certificates
 from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, look_up
 from loadbalancer.platform.backup.removed_services import RemovedServices
@@ -48,8 +49,6 @@ class BackupExporter:
         self.data = DataExporter(manager.controllers, removed)
 
     async def describe(self) -> ServerBackup:
-        from loadbalancer.platform.backup.certificates import export_certificates  # It imports cryptography.
-
         settings = self._context.settings
         desired = self._manager.store.desired
         reject_compose_project(desired.wanted)

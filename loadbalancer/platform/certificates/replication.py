@@ -17,7 +17,6 @@ from hashlib import sha256
 from typing import Annotated, Literal
 
 import structlog
-from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints
 
 from loadbalancer.api.log_codes import LogCode
@@ -29,6 +28,7 @@ from loadbalancer.proxy.tls.context import CertificateError, KeyPair
 from loadbalancer.proxy.tls.order_attempts import OrderAttempts
 from loadbalancer.proxy.tls.storage import IP_FILE_PREFIX, CertificateStorage
 from loadbalancer.util.clock_and_random import WallClock
+from loadbalancer.util.lazy_imports import serialization
 
 SUBJECT_PATTERN = re.compile(r"^(\*\.)?[a-z0-9_:][a-z0-9_.:,+-]*$")
 """Matches a subject, or the name under which it is stored. Neither can lead out of the directory."""
@@ -101,7 +101,7 @@ class StorageReplicator:
         for name in _KEY_FILES:
             with suppress(OSError, ValueError, TypeError):
                 key = (self.storage.path / name).read_bytes()
-                load_pem_private_key(key, None)
+                serialization.load_pem_private_key(key, None)
                 if name == ROOT_KEY_FILE:
                     pem.RootCA(key)
                 keys[name] = key

@@ -53,7 +53,9 @@ class DataRequest(BaseModel):
     model_config = ConfigDict(frozen=True)
 
     excluded: frozenset[str] = Field(frozenset(), description="the locations of the data to leave out")
-    move_id: str = Field("", pattern=r"^\w{0,64}$", description="the ID with which to cancel the move")
+    move_id: str = Field(
+        "", pattern=r"^[A-Za-z0-9_]{0,64}$", description="the ID with which to cancel the move"
+    )
 
 
 class ArtifactRequest(BaseModel):

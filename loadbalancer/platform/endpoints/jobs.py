@@ -72,7 +72,7 @@ class _RunRequest(StartJobRequest):
     """For `exec`, the argument of `ReplicaPool.find_exec_instance`."""
     input: bool = False
     terminal: _Terminal | None = None
-    term: str = Field("xterm", pattern=r"^[\w.+-]{1,64}$")
+    term: str = Field("xterm", pattern=r"^[A-Za-z0-9_.+-]{1,64}$")
 
 
 class _ControlRequest(_StrictModel):

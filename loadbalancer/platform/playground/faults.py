@@ -3,17 +3,18 @@
 The pool is not told of a fault, so it has to notice each as it would notice a real one.
 """
 
+from __future__ import annotations
+
 import asyncio
 from contextlib import suppress
 from typing import Literal
-
-import aiohttp
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.shared_secret import FleetToken
+from loadbalancer.util.lazy_imports import aiohttp
 
 TIMEOUT_SECONDS = 5.0
 

@@ -8,7 +8,6 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Callable
 
-import aiohttp
 from pydantic import BaseModel, ConfigDict, Field
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
@@ -36,6 +35,7 @@ from loadbalancer.platform.playground.user_ring import UserRing
 from loadbalancer.routing import policy_table
 from loadbalancer.routing.ring import PRESETS
 from loadbalancer.util.clock_and_random import new_token
+from loadbalancer.util.lazy_imports import aiohttp, load_aiohttp
 from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.waiting import wait_for_first
 
@@ -333,14 +333,14 @@ class Playground:
             # An unknown name must not even open a session.
             change.build_override(self._require_sample().service.effective_config.requests)
 
-            session = self._open_session()
+            session = await self._open_session()
             session.check_no_experiment()
             session.update(change)
 
     async def inject(self, hostname: str, fault: Fault) -> None:
         async with self._lock:
             replica = self._require_sample().pool.replica_set.get_member(hostname)
-            session = self._open_session()
+            session = await self._open_session()
             session.check_no_experiment()
 
             # The step gets its time first, because the pool may notice a crash before the replica responds.
@@ -354,7 +354,7 @@ class Playground:
             if not self._require_sample().pool.snapshot.upstreams:
                 raise ConflictError("no replica is in rotation; add or heal one, or reset the playground")
 
-            session = self._open_session()
+            session = await self._open_session()
             session.check_no_experiment()
 
             number = self._experiments[-1].number + 1 if self._experiments else 1
@@ -408,7 +408,8 @@ class Playground:
             )
         return controller
 
-    def _open_session(self) -> PlaygroundSession:
+    async def _open_session(self) -> PlaygroundSession:
+        await load_aiohttp()
         controller = self._require_sample()
         self._watch(controller)
 

@@ -4,16 +4,17 @@ The page cannot send them itself. A browser opens only six connections to a host
 soon hold them all.
 """
 
+from __future__ import annotations
+
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-import aiohttp
-
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.platform.playground.stretch import Detour
 from loadbalancer.util.clock_and_random import new_rng
+from loadbalancer.util.lazy_imports import aiohttp
 from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.urls import LOOPBACK_FOR_WILDCARD, format_url
 

@@ -24,6 +24,7 @@ from loadbalancer.platform.standby.election import ElectionRole, LeaderElection
 from loadbalancer.platform.standby.fallback_discovery import FallbackDiscovery
 from loadbalancer.platform.standby.leader_client import LeaderClient
 from loadbalancer.platform.standby.leader_server import LeaderServer
+from loadbalancer.platform.standby.local_admin import LOCAL_ADMIN_PATHS
 from loadbalancer.proxy.services.registry import RegisteredService, ServiceRegistry
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask, run_with_helpers
@@ -53,9 +54,6 @@ FIRST_SYNC_TIMEOUT_SECONDS = 3.0
 """How long a new standby waits for the list of replicas before it accepts connections. This is enough for
 the fallback discovery. Meanwhile, clients wait in the listen backlog.
 """
-
-LOCAL_ADMIN_PATHS = ("/lb/health", "/lb/metrics")
-"""The admin paths that a standby handles itself."""
 
 log = structlog.get_logger(__name__)
 

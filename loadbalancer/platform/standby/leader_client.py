@@ -18,6 +18,7 @@ from loadbalancer.platform.standby.rotation_client import (
     connect_to_leader,
     receive_update,
 )
+from loadbalancer.platform.standby.static_files import StandbyStaticFiles
 from loadbalancer.proxy.services.registry import ServiceRegistry
 
 STALL_PROBE_SECONDS = 0.1
@@ -75,7 +76,9 @@ class LeaderClient(RotationClient):
         on_follow: Callable[[LockHolder], None] = lambda _: None,
         on_revert: Callable[[], None] = lambda: None,
     ) -> None:
-        super().__init__(registry, settings, static_cache)
+        super().__init__(
+            registry, settings, lambda: StandbyStaticFiles(static_cache) if static_cache else None
+        )
         self._election = election
         self._get_config_json = get_config_json
         self._on_follow = on_follow

@@ -6,16 +6,17 @@ in use. A replica that then refuses a connection is removed from it, because no 
 replica is gone.
 """
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from typing import TYPE_CHECKING, TypeAlias
 
-import aiohttp
 import structlog
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.artifacts.static.manager import StaticCache
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.migrations.formats import FORMAT
 from loadbalancer.platform.standby.messages import (
@@ -27,10 +28,10 @@ from loadbalancer.platform.standby.messages import (
     StandbyStatus,
     shift_times,
 )
-from loadbalancer.platform.standby.static_files import StandbyStaticFiles
 from loadbalancer.proxy.services.registry import ServiceRegistry
 from loadbalancer.telemetry.counters import Counters
 from loadbalancer.telemetry.metrics import ServiceMetrics
+from loadbalancer.util.lazy_imports import aiohttp
 from loadbalancer.util.tasks import run_with_helpers
 from loadbalancer.workers.messages import (
     MAX_MESSAGE_BYTES,
@@ -41,13 +42,16 @@ from loadbalancer.workers.messages import (
 )
 from loadbalancer.workers.rotation_follower import FollowerGroup
 
+if TYPE_CHECKING:  # It needs the Docker backend.
+    from loadbalancer.platform.standby.static_files import StandbyStaticFiles
+
 CONNECT_TIMEOUT_SECONDS = 1.0
 """Timeout for connecting to the leader."""
 
 CLOSE_TIMEOUT_SECONDS = 0.25
 """How long to wait for the leader to confirm the end of a connection, which an unreachable one never does."""
 
-LeaderSocket = aiohttp.ClientWebSocketResponse[bool]
+LeaderSocket: TypeAlias = "aiohttp.ClientWebSocketResponse[bool]"
 """The WebSocket connection to the leader."""
 
 _ReceiveUpdate = Callable[[], Awaitable[LeaderUpdate | None]]
@@ -82,16 +86,16 @@ class RotationClient:
     Args:
         registry: The services, whose replicas in rotation this client updates.
         settings: Returns the global settings of this load balancer.
-        static_cache: Where static files are stored, or None if they are not.
+        open_static_files: Returns the store of static files for one connection, or None to store none.
     """
 
     def __init__(
         self,
         registry: ServiceRegistry,
         settings: Callable[[], GlobalOptions],
-        static_cache: StaticCache | None = None,
+        open_static_files: Callable[[], StandbyStaticFiles | None] = lambda: None,
     ) -> None:
-        self._static_cache = static_cache
+        self._open_static_files = open_static_files
         self._registry = registry
         self._get_settings = settings
         self._clock = asyncio.get_running_loop().time
@@ -109,7 +113,7 @@ class RotationClient:
         """Send reports on `socket`, and apply the updates from `receive` until it returns None."""
         outbox: asyncio.Queue[ControlMessage] = asyncio.Queue()
         followers = self._create_followers(outbox.put_nowait)
-        static_files = StandbyStaticFiles(self._static_cache)
+        static_files = self._open_static_files()
         self.is_connected = True
         try:
             await run_with_helpers(
@@ -120,7 +124,8 @@ class RotationClient:
         finally:
             self.is_connected = False
             followers.detach()
-            await static_files.close()
+            if static_files is not None:
+                await static_files.close()
 
     def publish_fallback(self, rotation: RotationUpdate) -> None:
         """Publish the replicas that fallback discovery has found for a service. They stay in rotation until
@@ -162,7 +167,7 @@ class RotationClient:
             self.knows_replicas.set()
 
     async def _apply_updates(
-        self, receive: _ReceiveUpdate, followers: FollowerGroup, static_files: StandbyStaticFiles
+        self, receive: _ReceiveUpdate, followers: FollowerGroup, static_files: StandbyStaticFiles | None
     ) -> None:
         while (update := await receive()) is not None:
             if update.services is not None:
@@ -173,9 +178,10 @@ class RotationClient:
                         for service in update.services
                     ]
                 )
-                static_files.remove_others(self._registry.services)
+                if static_files is not None:
+                    static_files.remove_others(self._registry.services)
             for received in filter(None, (*update.rotations, update.rotation)):
-                rotation = static_files.localize(received)
+                rotation = received if static_files is None else static_files.localize(received)
                 self._publish(followers, shift_times(rotation, self._clock()))
             self._check_replicas_known()
 

@@ -13,8 +13,10 @@ from yarl import URL
 from loadbalancer.api.defaults import get_state_folder
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.net.hostnames import is_ip_address
+from loadbalancer.proxy.tls.cache import CertificateCache
 from loadbalancer.proxy.tls.certificate import ChallengeType
 from loadbalancer.proxy.tls.context import CertificateSelector, KeyPair
+from loadbalancer.proxy.tls.sni import SniSelector
 from loadbalancer.proxy.tls.storage import CertificateStorage
 from loadbalancer.util.tasks import run_supervised
 
@@ -40,9 +42,6 @@ def create_selector(settings: GlobalOptions, pairs: Sequence[KeyPair]) -> Certif
     """
     if not is_automatic(settings) and len(settings.tls_cert) == 1:
         return CertificateSelector(pairs)
-    from loadbalancer.proxy.tls.cache import CertificateCache
-    from loadbalancer.proxy.tls.sni import SniSelector
-
     certificate_cache = (
         CertificateCache(get_certificate_storage(settings)) if is_automatic(settings) else None
     )

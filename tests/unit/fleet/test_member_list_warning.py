@@ -44,6 +44,5 @@ async def test_client_recognizes_a_replica_that_does_not_listen():
         bound.bind(("127.0.0.1", 0))
         member = MemberListEntry("Server-1", 1, "a", f"127.0.0.1:{bound.getsockname()[1]}", "starting")
         reason = await client.send(MemberListUpdate(member, 1, [member]))
-    await client.close()
 
     assert reason.code is ReasonCode.NOT_LISTENING

@@ -122,7 +122,7 @@ async def test_standby_is_healthy_if_the_procfile_has_no_web(world: ControlPlane
     standby = ServiceRegistry([leader.service], world.rng)
     follower = RotationFollower(leader.service.settings, ServiceMetrics(), lambda _: None)
     standby.services["shop"].switch.select(follower.publisher)
-    client = create_local_admin(standby, AdminAccess(), mock.Mock()).test_client()
+    client = create_local_admin(standby, AdminAccess(), mock.Mock(), "standby").test_client()
     for has_web, status in ((False, 200), (True, 503)):
         follower.follow(RotationUpdate(expects_upstream=False, members=[], has_web=has_web))
         assert (await client.get("/lb/health")).status_code == status
