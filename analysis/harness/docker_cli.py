@@ -1,4 +1,4 @@
-"""Runs the `docker` command, and removes the networks, volumes and images that a fleet leaves behind."""
+"""Runs the `docker` command, and removes the objects that a fleet leaves behind."""
 
 import subprocess
 
@@ -40,8 +40,17 @@ def list_state_volumes(fleet: str) -> list[str]:
     return docker("volume", "ls", "--quiet", "--filter", f"label=loadbalancer.document={fleet}").split()
 
 
+def remove_stopped_containers(fleet: str) -> None:
+    """Remove the containers that a fleet has kept. Docker refuses to remove their volumes and images."""
+    filters = (f"--filter=label=loadbalancer.fleet={fleet}", "--filter=status=exited")
+    if containers := docker("ps", "--all", "--quiet", *filters).split():
+        docker("rm", *containers)
+
+
 def remove_fleet_state(fleet: str) -> None:
-    """Remove what a fleet persists across restarts: its desired state and the images of earlier versions."""
+    """Remove what a fleet keeps across restarts: its stopped containers, desired state and earlier images."""
+    remove_stopped_containers(fleet)
+
     state_volumes = list_state_volumes(fleet)
     if volumes := [*state_volumes, *list_state_volumes(f"{fleet}._plan")]:
         docker("volume", "rm", *volumes)

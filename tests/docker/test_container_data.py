@@ -11,6 +11,7 @@ from analysis.harness.docker_cli import docker, remove_fleet_state
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, url_of
+from tests.support.docker.anonymous_volumes import remove_anonymous_volumes
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.engine import list_containers
 from tests.support.docker.user_project import BASE_IMAGE
@@ -83,18 +84,10 @@ def notes(fleet: str, tmp_path: Path, images: None) -> Iterator[Notes]:
     with DockerBalancer(fleet, replicas=1) as lb:
         yield Notes(lb, fleet, tmp_path)
 
-    if kept := list_containers(f"{fleet}.{fleet}"):
-        docker("rm", "--force", *kept)
-
-    markers = docker(
-        "volume", "ls", "--quiet", "--filter", f"label=loadbalancer.volume.fleet={fleet}.{fleet}"
-    )
-    for marker in markers.split():
-        mounts = docker("volume", "inspect", "-f", '{{index .Labels "loadbalancer.volume.mounts"}}', marker)
-        docker("volume", "rm", "--force", marker, *json.loads(mounts).values())
+    remove_fleet_state(f"{fleet}.{fleet}")
+    remove_anonymous_volumes(f"{fleet}.{fleet}")
     for volume in docker("volume", "ls", "--quiet", "--filter", f"name=^{fleet}-data").split():
         docker("volume", "rm", volume)
-    remove_fleet_state(f"{fleet}.{fleet}")
     docker("rmi", "--force", fleet)
 
 

@@ -29,5 +29,5 @@ def test_no_row_is_lost(fleet: str, tmp_path: Path) -> None:
         with LoadBalancer("--fleet", fleet, "--config", f"{tmp_path}/lb.toml", replicas=None) as lb:
             check_database(lb, fleet, Inserter(find_server), fleet, tmp_path)
     finally:
-        docker("volume", "rm", "--force", f"{fleet}-data")
         remove_fleet_state(f"{fleet}.{fleet}")
+        docker("volume", "rm", "--force", f"{fleet}-data")

@@ -2,7 +2,7 @@
 
 import json
 
-from analysis.harness.docker_cli import docker
+from analysis.harness.docker_cli import docker, remove_stopped_containers
 
 
 def list_markers(fleet: str) -> list[str]:
@@ -10,6 +10,7 @@ def list_markers(fleet: str) -> list[str]:
 
 
 def remove_anonymous_volumes(fleet: str) -> None:
+    remove_stopped_containers(fleet)
     for marker in list_markers(fleet):
         mounts = docker("volume", "inspect", "-f", '{{index .Labels "loadbalancer.volume.mounts"}}', marker)
         docker("volume", "rm", "--force", marker, *json.loads(mounts).values())
