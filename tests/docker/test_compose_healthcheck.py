@@ -15,7 +15,7 @@ services:
     command: store
     ports: ["127.0.0.1:${PORT}:8000"]
     volumes: [data:/data]
-    healthcheck: {test: [CMD, test, "!", -e, /degraded], interval: 1s, retries: 1}
+    healthcheck: {test: [CMD, test, "!", -e, /tmp/degraded], interval: 1s, retries: 1}
 volumes: {data: {}}
 """
 
@@ -31,7 +31,7 @@ def test_the_container_outlives_a_failing_check_and_a_failed_deployment(project:
     project.loadbalancer("up")
     (replica,) = project.list_replicas("notes")
 
-    docker("exec", replica, "touch", "/degraded")
+    docker("exec", replica, "touch", "/tmp/degraded")
     eventually(lambda: get_state() == "impaired", "the status reports the failing check")
     assert project.get_release() == "one"
 
@@ -39,7 +39,7 @@ def test_the_container_outlives_a_failing_check_and_a_failed_deployment(project:
     project.loadbalancer("up", status=1)
     assert project.get_release() == "one"
     eventually(lambda: project.list_replicas("notes") == [replica], "only the old container is left")
-    docker("exec", replica, "test", "-e", "/degraded")
+    docker("exec", replica, "test", "-e", "/tmp/degraded")
 
     project.write("compose.override.yaml", "services: {}")
     project.write("release", "two")

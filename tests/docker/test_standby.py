@@ -47,11 +47,11 @@ def kill_task(lb: LoadBalancer, folder: Path, name: str) -> None:
     eventually(lambda: any(name in str(record) for record in lb.records[mark:]), f"the log names {name!r}")
 
 
-def list_created_containers(fleet: str, since: float) -> list[str]:
-    """Return the names of the containers that the engine has created, by its own log of events."""
+def list_started_containers(fleet: str, since: float) -> list[str]:
+    """Return the names of the containers that the engine has started, by its own log of events."""
     log = docker(
         *("events", "--since", f"{since:.3f}", "--until", f"{time.time():.3f}", "--format", "{{json .}}"),
-        *("--filter", f"label=loadbalancer.fleet={fleet}", "--filter", "event=create"),
+        *("--filter", f"label=loadbalancer.fleet={fleet}", "--filter", "event=start"),
     )
     return [json.loads(line)["Actor"]["Attributes"]["name"] for line in log.splitlines()]
 
@@ -106,22 +106,18 @@ def test_deposed_leader_changes_nothing(fleet: str, tmp_path: Path) -> None:
         EngineRecorder(tmp_path, "first", "second") as recorder,
         run_leader_and_standby(fleet, recorder=recorder, detects_stalls=True) as (active, other),
     ):
-        victim = active.names[0]
+        victim, before = active.names[0], active.container_ids()
         started_at, until = time.time(), len(recorder.changes())
         with background_load(other.request_status) as statuses:
             active.process.send_signal(signal.SIGSTOP)
-            docker("kill", victim)  # The one that stands still would replace it, if it could.
+            docker("kill", victim)  # The one that stands still would start it again, if it could.
             other.wait_for(LogCode.LEADERSHIP_ACQUIRED)
-            eventually(lambda: other.state()[victim]["state"] == "up", "it is replaced")
+            eventually(lambda: other.state()[victim]["state"] == "up", "it serves again")
             active.process.send_signal(signal.SIGCONT)
             active.wait_for(LogCode.LEADERSHIP_LOST)
             eventually(lambda: get_health(active) == "serving (standby)", "it stands by")
         assert set(statuses) == {200}
-        made = [
-            name for name in list_created_containers(fleet, started_at) if "-probe-" not in name
-        ]  # asks for the engine's default
-        # The engine's own log: one container, which gets the hostname as it serves.
-        assert [name.partition("-next-")[0] for name in made] == [victim]
+        assert (list_started_containers(fleet, started_at), other.container_ids()) == ([victim], before)
         assert {change.caller for change in recorder.changes()[until:]} == {"second"}
 
 
