@@ -36,5 +36,5 @@ def test_crashed_container_returns_with_its_anonymous_volume(fleet: str, tmp_pat
 @pytest.mark.long
 def test_crashed_compose_container_returns_beside_its_successor(project: UserProject) -> None:
     project.write("Dockerfile", DOCKERFILE + "VOLUME /data\n")
-    check_repair_during_deployment(ComposeSite(project), "/data", **{"update-order": "start-first"})
+    check_repair_during_deployment(ComposeSite(project), "/data")
     assert len(project.list_replicas("web")) == 1

@@ -14,8 +14,8 @@ def check_repair_during_deployment(site, data, **keys):
     """Check that the old version serves again with the files in `data`, and that the deployment goes on."""
 
     def make_version(**variables):
-        options = {"bake": 0, "skew-window": 0, "start-timeout": START_TIMEOUT, **keys}
-        return SiteVersion("late_starter", {"DATA": data, **variables}, options)
+        options = {"bake": 0, "skew-window": 0, "start-timeout": START_TIMEOUT, "update-order": "start-first"}
+        return SiteVersion("late_starter", {"DATA": data, **variables}, options | keys)
 
     def post(path):
         return request(site.port, "POST", path, None, {"Host": "shop.test"})
