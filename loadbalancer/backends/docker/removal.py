@@ -37,6 +37,9 @@ from loadbalancer.backends.fleet_parts import (
 )
 from loadbalancer.migrations.state_records import RECORD_LABELS
 
+LISTING_TIMEOUT_SECONDS = 120.0
+"""The containerd image store measures each image that it lists, which is slow on a busy engine."""
+
 _FLEET_LABELS = (LABEL_FLEET, LABEL_DOCUMENT, *RECORD_LABELS)
 """The labels whose value is a fleet name. The volumes with an application's data have none of them."""
 
@@ -62,7 +65,7 @@ async def find_docker_parts(
     lock, _ = await open_volume_lock(fleet, in_container=False, port=0, key="")
     await check_no_leader(lock, fleet)
     async with connect() as docker:
-        async with engine_call("list the objects of the fleet"):
+        async with engine_call("list the objects of the fleet", LISTING_TIMEOUT_SECONDS):
             parts = await _list_containers(docker, fleet, grace)
             parts += await list_local_parts(docker, folder, fleet, keep_markers=keep_markers)
         yield parts
