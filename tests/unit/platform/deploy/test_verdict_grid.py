@@ -12,7 +12,7 @@ from tests.support.assertions import assert_mentions
 from tests.support.fleet.deployments import start_rollback
 from tests.support.fleet.fakes import advance_time, run, wait_until
 from tests.support.grid.wires import GrpcConnection
-from tests.support.verdict_grid.cells import BAD, GOOD, Cell
+from tests.support.verdict_grid.cells import BAD, GOOD, GOOD_WITH_4XX, Cell
 from tests.support.verdict_grid.shop import measure, running_shop
 
 pytestmark = pytest.mark.slow
@@ -255,3 +255,8 @@ def test_busy_site_with_rare_errors_keeps_its_new_version():
 
     results = [run(deploy(seed)) for seed in range(1, 21)]
     assert sum(result.is_kept for result in results) >= 19
+
+
+@pytest.mark.parametrize("kind", ["all-pages-404", *GOOD_WITH_4XX])
+def test_only_a_lost_root_rejects_a_version_that_gives_4xx(kind):
+    assert measure(Cell(kind, 3, 0, "one"), 1).is_kept == (kind in GOOD_WITH_4XX)
