@@ -93,7 +93,7 @@ async def check_refusal(dialog, fields, held):
     await expect(dialog.locator("button[type=submit]")).to_contain_text("…")
     await route.fulfill(status=409, json={"message": "not today"})
 
-    await expect(dialog.locator(".refusal")).to_have_text("Not today.")
+    await expect(dialog.locator(".refusal")).to_have_text("not today")
     await expect(dialog.locator(".refusal")).to_be_in_viewport(ratio=1)
     await expect(dialog.locator("button[type=submit]")).to_be_focused()
     await expect_input(dialog, fields)

@@ -118,21 +118,21 @@ async def test_dialog_names_files_of_every_kind(page, lb):
 
 async def test_button_works_only_with_the_plan(page, lb, complaints):
     routes = asyncio.Queue()
-    await page.route("**/remove?check=true", routes.put, times=1)
+    await page.route("**/deploy?check=true", routes.put, times=1)
     await open_dashboard(page, lb)
-    await page.locator('tr[data-hostname="Server-1"] [data-act=remove]').click()
+    await action_button(page, "deploy").click()
 
     dialog = page.get_by_role("dialog")
     button = dialog.locator("button[type=submit]")
     await expect(button).to_be_disabled()
-    await page.keyboard.press("Enter")
+    await page.get_by_label("Image").press("Enter")
 
     await (await routes.get()).fulfill(status=503, json={"message": "the engine is down"})
     await expect(dialog.get_by_role("alert")).to_contain_text("the engine is down")
 
     await dialog.get_by_role("button", name="Check again").click()
     await expect(button).to_contain_text("and delete data")
-    assert lb.call("GET", "/rep").json["message"]["N"] == 3
+    assert lb.call("GET", "/lb/deploy").json["message"]["to"]["version"] == 2
     complaints.clear()
 
 

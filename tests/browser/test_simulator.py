@@ -541,6 +541,11 @@ async def test_link_and_reload_keep_later_work(simulator: Page) -> None:
     await choose_algorithm(simulator, "own")
     assert await read_code(simulator) == site.EXAMPLE_SOURCE + "# first, later"
 
+    await simulator.goto(link)
+    await expect(simulator.locator("#note")).to_contain_text("link")
+    await choose_algorithm(simulator, "own")
+    await expect(simulator.locator("#note")).to_be_hidden()
+
 
 @pytest.mark.parametrize("draft", ["own", "majority"])
 async def test_link_has_the_run_that_was_found_and_leaves_own_options_alone(simulator, draft):

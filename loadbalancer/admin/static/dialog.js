@@ -1,6 +1,6 @@
 // The one way to run a dialog. It stays open until the server has accepted its input, and shows a refusal in place.
 
-import { element, setText, toSentence } from "./format.js";
+import { element, setText } from "./format.js";
 import { fetchPlan } from "./plan.js";
 import { withCode } from "./problem.js";
 
@@ -83,7 +83,7 @@ export async function runDialog({ title, text, confirm, progress, send, danger, 
       if (error.code === "confirmation_required") return update({ isPlanOutdated: true }); // It has a new cost.
 
       render();
-      refusal.append(...withCode(toSentence(error.message)));
+      refusal.append(...withCode(error.message));
       buttons.scrollIntoView({ block: "nearest" });
     }
   }

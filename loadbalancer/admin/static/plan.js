@@ -47,7 +47,7 @@ export async function fetchPlan(request) {
       ),
     };
   } catch (error) {
-    const message = toSentence(/** @type {Error} */ (error).message);
+    const { message } = /** @type {Error} */ (error);
     return { retry: "Check again", children: [element("p", {}, ...withCode(message))] };
   }
 }

@@ -180,6 +180,7 @@ function showOptions() {
 function switchDraft(change) {
   const before = page.drafts.options;
   change();
+  note(null);
   if (page.drafts.options !== before) {
     showOptions();
     if (page.state === "empty") preview();
