@@ -22,7 +22,7 @@ from loadbalancer.platform.endpoints.app import add_platform_endpoints
 from loadbalancer.platform.endpoints.context import bind_controller
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.rollback import RollbackRequest
-from loadbalancer.platform.state.service_list import DesiredServiceList
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
@@ -54,6 +54,11 @@ def create_admin(
     published = ServiceSettings(DEFAULT_SERVICE, Settings.model_construct(**options))
     controller: Any = SimpleNamespace(
         published=published,
+        published_entry=ServiceEntry(name=DEFAULT_SERVICE),
+        wanted=None,
+        unsafe_settings=None,
+        env_sources=published.env_sources,
+        is_open=True,
         project=None,
         has_version=True,
         service=service,
@@ -78,6 +83,7 @@ def create_admin(
         upgrade=SimpleNamespace(obstacle="", wait_for_commit=mock.AsyncMock()),
         list_config_errors=list,
         list_refusals=list,
+        list_kept_data=mock.AsyncMock(return_value=[]),
         find_config_file=str,
         rollbacks=SimpleNamespace(
             make_request=lambda _, to, key: RollbackRequest(to, key),
