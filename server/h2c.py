@@ -35,7 +35,7 @@ class H2cCapableProtocol(HttpToolsProtocol):
         """The bytes received so far, or None once they have selected a server."""
         self._hypercorn_context: WorkerContext | None = None
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         if self._first_bytes is None:
             super().data_received(data)
             return

@@ -3,6 +3,7 @@
 set -eu
 
 # lock NAME ARGUMENT...
+# Each version of Python gets the latest release of a library that supports it.
 lock() {
   name=$1
   shift
@@ -14,17 +15,14 @@ echo uv | lock uv --no-annotate -
 echo hatchling | lock build --no-annotate -
 
 # Each of these extends the previous one without changing its versions.
-lock runtime --fork-strategy fewest pyproject.toml --extra http3
-lock server --fork-strategy fewest pyproject.toml --extra bookings --extra cluster \
+lock runtime pyproject.toml --extra http3
+lock server pyproject.toml --extra bookings --extra cluster \
   --constraint requirements/runtime.lock
-
-# No release of these two has wheels for both the oldest and the newest Python.
-printf "%s; python_version >= '3.15'\n" 'contourpy>=1.4' 'numpy>=2.6' |
-lock dev --fork-strategy fewest pyproject.toml --extra test \
-  --constraint requirements/runtime.lock --constraint requirements/server.lock --constraint requirements/build.lock --constraint -
+lock dev pyproject.toml --extra test \
+  --constraint requirements/runtime.lock --constraint requirements/server.lock --constraint requirements/build.lock
 
 printf '%s\n' hatchling 'mypy[mypyc]' | lock compile --no-annotate --constraint requirements/dev.lock -
-printf '%s\n' furo myst-parser sphinx | lock docs --fork-strategy fewest --no-annotate -
+printf '%s\n' furo myst-parser sphinx | lock docs --no-annotate -
 
 # `make test` must need no compiler. This fails if a locked version has no wheel for one of these systems.
 for version in 3.11 3.15; do

@@ -77,7 +77,7 @@ def simulate(schedule: Schedule) -> ScheduleOutcome:
     faults: list[str] = []
     with _capture_internal_errors(faults), asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         loop = runner.get_loop()
-        loop.set_task_factory(make_task)  # type: ignore[arg-type]
+        loop.set_task_factory(make_task)
         loop.set_exception_handler(lambda _, context: faults.append(str(context)))
         world = ProductWorld(schedule, outcome, faults)
         try:

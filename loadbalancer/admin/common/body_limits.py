@@ -50,7 +50,7 @@ class SizeLimitedBody(Body):
         if self._remaining_bytes < 0:
             return
         self._remaining_bytes -= len(data)
-        await super().put(data)  # type: ignore[misc]
+        await super().put(data)
         if self._remaining_bytes < 0:
             self.set_complete()
 
