@@ -9,7 +9,7 @@ services:
       dockerfile: Dockerfile.lb
       tags: ["loadbalancer:latest"]
       args:
-        BASE_IMAGE: ${BASE_IMAGE:-python:3.13-slim}
+        BASE_IMAGE: ${BASE_IMAGE:-python:3.15-slim}
         # For production, set this to 1 in `.env`. The build then takes minutes, and a request half the CPU time.
         LOADBALANCER_COMPILE: ${LOADBALANCER_COMPILE:-0}
     ports:
@@ -71,7 +71,7 @@ services:
       dockerfile: Dockerfile.server
       tags: ["loadbalancer-server:latest"]
       args:
-        BASE_IMAGE: ${BASE_IMAGE:-python:3.13-slim}
+        BASE_IMAGE: ${BASE_IMAGE:-python:3.15-slim}
     deploy:
       replicas: 0
 

@@ -49,7 +49,7 @@ rm -rf "$VENV"
 
 if find_uv > /dev/null 2>&1; then
     "$uv" venv --quiet --no-project --seed --python "$wanted" "$VENV" && exit
-    advice="Install Python 3.11 or later, and select it: make PYTHON=python3.13 $*"
+    advice="Install Python 3.15, and select it: make PYTHON=python3.15 $*"
 elif command -v brew > /dev/null; then
     advice="Install uv, and try again: brew install uv"
 else

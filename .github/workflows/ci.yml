@@ -31,7 +31,10 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: tools/javascript/package.json
       - uses: mamba-org/setup-micromamba@v3
       - name: Prepare the runner
         # Ubuntu has Chromium only as a snap. The tests run as root, which does not own the checkout.

@@ -21,7 +21,7 @@ SETTLE_SECONDS = 0.5
 """How long a run continues after its last request, so that it includes the storing of the last lines."""
 
 DOCKERFILE = """
-FROM python:3.13-slim
+FROM python:3.15-slim
 COPY common_servers.py /
 ENV BENCH_HOST=0.0.0.0
 CMD ["python", "/common_servers.py", "minimal"]

@@ -231,7 +231,7 @@ def measure_image_push(folder: Path) -> list[str]:
     """
     if not shutil.which("docker") or subprocess.run(["docker", "info"], capture_output=True).returncode:
         return ["`deploy --push` was not measured, because no Docker Engine is running."]
-    base, fleet = os.environ.get("BASE_IMAGE", "python:3.13-slim"), f"bench-{uuid.uuid4().hex[:8]}"
+    base, fleet = os.environ.get("BASE_IMAGE", "python:3.15-slim"), f"bench-{uuid.uuid4().hex[:8]}"
     options = ("--backend", "docker", "--fleet", fleet, "--image", base, "--stop-timeout", "0")
     # One engine acts as both machines. This wrapper removes the image after saving it, to force an upload.
     real_docker, wrapper = quote_path(shutil.which("docker") or ""), folder / "docker"

@@ -26,7 +26,7 @@ urlpatterns = [path("", lambda request: HttpResponse("{page}")), path("admin/", 
 """
 
 DJANGO_DOCKERFILE = """\
-FROM python:3.13-slim
+FROM python:3.15-slim
 WORKDIR /app
 COPY requirements.txt .
 RUN pip install --no-cache-dir -r requirements.txt

@@ -71,6 +71,6 @@ def _is_responding(url: str) -> bool:
 RESTARTS: dict[str, FaultRunner] = {
     "docker restart of the load balancer, two proxy processes": partial(restart_container, LOAD_BALANCER),
     "docker restart of a minimal server, for comparison": partial(
-        restart_container, ("python:3.13-slim", "python", "-S", "-c", MINIMAL_REPLICA)
+        restart_container, ("python:3.15-slim", "python", "-S", "-c", MINIMAL_REPLICA)
     ),
 }

@@ -51,7 +51,7 @@ urlpatterns = [path("", home)]
 """
 
 DOCKERFILE = """
-FROM python:3.13-slim
+FROM python:3.15-slim
 RUN pip install --no-cache-dir django gunicorn werkzeug && useradd --create-home app
 WORKDIR /app
 COPY . .

@@ -20,7 +20,7 @@ class ContainerServer(AgingServer):
 
     def write_context(self, directory, label):
         dockerfile = (
-            f"FROM python:3.13-slim\nLABEL test={self.name}\nCOPY plain.py /\n"
+            f"FROM python:3.15-slim\nLABEL test={self.name}\nCOPY plain.py /\n"
             f'ENV HOST=0.0.0.0 VERSION={label}\nCMD ["python", "/plain.py"]\n'
         )
         program = (ROOT / "tests/replicas/plain.py").read_text()

@@ -26,7 +26,7 @@ from tests.support.notes_project import APP, add_note, count_notes, write_steadi
 from tests.support.shop_project import describe, get, run_in
 
 DOCKERFILE = """
-FROM python:3.13-slim
+FROM python:3.15-slim
 COPY public /site
 VOLUME /site/anonymous
 STOPSIGNAL SIGINT
@@ -93,7 +93,7 @@ def test_restores_images_and_volumes(fleet: str, tmp_path: Path) -> None:
 
 
 NOTES_DOCKERFILE = """
-FROM python:3.13-slim
+FROM python:3.15-slim
 RUN install -d -o 1234 -g 1235 -m 750 /data
 COPY app.py /
 USER 1234:1235
@@ -133,7 +133,7 @@ def test_restores_sqlite_in_a_volume_under_writes(fleet: str, tmp_path: Path) ->
     (aside,) = re.findall(r"replaced-data-[\w-]+", restored.stderr)
     paths = ("/data", "/data/db.sqlite3", f"/aside/{volume}/media/{count + 1}")
     mounts = (f"--volume={volume}:/data", f"--volume={aside}:/aside")
-    owners = docker("run", "--rm", *mounts, "python:3.13-slim", "stat", "--format=%u:%g:%a", *paths)
+    owners = docker("run", "--rm", *mounts, "python:3.15-slim", "stat", "--format=%u:%g:%a", *paths)
     docker("volume", "rm", volume, aside)
     assert owners.split() == ["1234:1235:750", "1234:1235:644", "1234:1235:644"]
 
@@ -222,7 +222,7 @@ def measure_client(lb: LoadBalancer, *arguments: str) -> int:
 def test_memory_does_not_grow_with_2_gb_of_images(fleet: str, tmp_path: Path) -> None:
     file = tmp_path / "backup.tar"
     fill = ("sh", "-c", "head -c 2000000000 /dev/urandom > /large")
-    subprocess.run(["docker", "run", "--name", fleet, "python:3.13-slim", *fill], check=True)
+    subprocess.run(["docker", "run", "--name", fleet, "python:3.15-slim", *fill], check=True)
     subprocess.run(["docker", "commit", fleet, fleet], check=True)
     docker("rm", fleet)
     table = f'[service.{fleet}]\nimage = "{fleet}"\ncommand = "python -m http.server 5000"\nreplicas = 1'

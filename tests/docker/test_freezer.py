@@ -22,7 +22,7 @@ async def engine() -> AsyncIterator[Docker]:
 @pytest.fixture
 def containers(fleet: str) -> Iterator[list[str]]:
     options = ("--detach", "--network=none", f"--label=test={fleet}")
-    ids = [docker("run", *options, "python:3.13-slim", "sleep", "600").strip() for _ in range(3)]
+    ids = [docker("run", *options, "python:3.15-slim", "sleep", "600").strip() for _ in range(3)]
     yield ids
     docker("rm", "--force", *ids)
 

@@ -72,7 +72,7 @@ DATABASES = {
 }
 
 SITE_DOCKERFILE = """
-FROM python:3.13-slim
+FROM python:3.15-slim
 COPY app.py /
 HEALTHCHECK --interval=2s --timeout=8s CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/5000"]
 """

@@ -29,7 +29,7 @@ TESTS = (
 @pytest.fixture
 def podman(images: None, own_image: None) -> Iterator[None]:
     """Start Podman with the images that Docker has built, which saves a second compilation."""
-    base = os.environ.get("BASE_IMAGE", "python:3.13-slim")
+    base = os.environ.get("BASE_IMAGE", "python:3.15-slim")
     save = ["docker", "save", base, "loadbalancer:latest", SERVER_IMAGE, ensure_image(None)]
     try:
         subprocess.run([*ENGINE, "start"], check=True)

@@ -41,7 +41,7 @@ from tests.support.folders import write_files
 from tests.support.harness import CommandResult, eventually, free_port, loadbalancer
 from tests.support.load import background_load
 
-BASE_IMAGE = os.environ.get("BASE_IMAGE", "python:3.13-slim")
+BASE_IMAGE = os.environ.get("BASE_IMAGE", "python:3.15-slim")
 
 FILE_SERVER_OPTIONS = (
     "--image",

@@ -7,16 +7,17 @@ TOOLS=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 CACHE=${XDG_CACHE_HOME:-$HOME/.cache}/loadbalancer-ci
 # The servers keep their data, sockets and logs here. The path of a socket must be short.
 RUNTIME=${CI_RUNTIME_DIR:-/var/tmp/loadbalancer-ci}
-IMAGE_PYTHON_VERSION=3.13
-BASE_IMAGE=python:$IMAGE_PYTHON_VERSION-slim
+PYTHON_VERSION=$(<"$TOOLS/../../.python-version")
+BASE_IMAGE=python:$PYTHON_VERSION-slim
+# The earlier releases that the tests run name this image.
+FORMER_BASE_IMAGE=python:3.13-slim
 # The cache comes last, so that its newest Python does not become the default of uv.
 PATH=$PATH:/usr/sbin:$CACHE/bin
 
 makefile_default() { sed -n "s/^$1 ?= //p" "$TOOLS/../../Makefile"; }
 
 # conda-forge builds Python with profile-guided optimization. The machine's Python may lack that, and is then slower.
-OPTIMIZED_PYTHON=$CACHE/python$(makefile_default OLDEST_PYTHON)/bin/python$(makefile_default OLDEST_PYTHON)
-IMAGE_PYTHON=$CACHE/python$IMAGE_PYTHON_VERSION/bin/python$IMAGE_PYTHON_VERSION
+OPTIMIZED_PYTHON=$CACHE/python$PYTHON_VERSION/bin/python$PYTHON_VERSION
 
 log() { echo "${0##*/}: $*" >&2; }
 

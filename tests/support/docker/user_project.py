@@ -19,7 +19,7 @@ from tests.support.harness import free_port, request
 
 SECRET = "s3cret$HOME"
 
-BASE_IMAGE = os.environ.get("BASE_IMAGE", "python:3.13-slim")
+BASE_IMAGE = os.environ.get("BASE_IMAGE", "python:3.15-slim")
 
 DOCKERFILE = f"""\
 FROM {BASE_IMAGE}

@@ -18,7 +18,7 @@ from loadbalancer.config.image_record import compute_content_digest
 from tests.support.folders import write_files
 from tests.support.frozen.scenario import APP
 
-BASE_IMAGE = "python:3.13-slim"
+BASE_IMAGE = "python:3.15-slim"
 
 _DOCKERFILE = f"""\
 FROM {BASE_IMAGE}

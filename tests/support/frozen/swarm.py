@@ -28,6 +28,9 @@ from tests.support.swarm.engines import (
     SwarmLoadBalancer,
 )
 
+FROZEN_IMAGE = "python:3.13-slim"
+"""The name that `IMAGE` has in the frozen data."""
+
 
 def make_load_balancer(anchor: OverlayNetwork, release: str) -> SwarmLoadBalancer:
     volume = ("--volume", f"{anchor.name}:/data") if parse_release(release) >= (1, 1) else ()
@@ -172,6 +175,9 @@ def _freeze_objects(anchor: OverlayNetwork) -> dict[str, Any]:
 def thaw_objects(anchor: OverlayNetwork, objects: Mapping[str, Any]) -> None:
     """Create the frozen objects, and wait until the tasks of their services run."""
     engines = anchor.engines
+    for node in engines.nodes:
+        engines.docker("tag", IMAGE, FROZEN_IMAGE, node=node)
+
     for name, config in objects["configs"].items():
         text = encode_text(json.dumps(config["document"])) if "document" in config else config["text"]
         labels = (f"--label={label}={value}" for label, value in config["labels"].items())

@@ -19,7 +19,7 @@ from tests.support.harness import HttpResponse, LoadBalancer, eventually
 
 T = TypeVar("T")
 
-IMAGE = "python:3.13-slim"
+IMAGE = "python:3.15-slim"
 """The image that all nodes have."""
 
 REPLICA = Path(__file__).parents[2] / "replicas" / "released.py"

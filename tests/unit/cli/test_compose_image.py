@@ -15,7 +15,7 @@ from loadbalancer.cli.server import release
 from tests.support.assertions import expect_error
 from tests.support.releases import ROOT
 
-FITTING = "loadbalancer/net/_speedups.cpython-313-x86_64-linux-gnu.so"
+FITTING = "loadbalancer/net/_speedups.cpython-315-x86_64-linux-gnu.so"
 
 
 def write(file: Path, content: bytes) -> None:
@@ -104,8 +104,8 @@ def install_docker(folder: Path, monkeypatch: pytest.MonkeyPatch, build: str) ->
         (FITTING, "", ["copied"]),
         (FITTING, "", ["copied", "compiled"]),
         (FITTING, "", ["copied", "compiled", "pure"]),
-        (FITTING.replace("313", "311"), "", ["compiled"]),
-        ("loadbalancer/net/_speedups.cpython-313-darwin.so", "", ["compiled", "pure"]),
+        (FITTING.replace("315", "311"), "", ["compiled"]),
+        ("loadbalancer/net/_speedups.cpython-315-darwin.so", "", ["compiled", "pure"]),
         (FITTING, "0", ["pure"]),
     ],
 )

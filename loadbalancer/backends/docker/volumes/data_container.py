@@ -24,7 +24,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.util.clock_and_random import wall_time
 
-PYTHON_IMAGE = "python:3.13-slim"
+PYTHON_IMAGE = "python:3.15-slim"
 """The tool's image, unless the load balancer runs in a container. A service's image may lack any program."""
 
 LABEL_DATA_TOOL = "loadbalancer.data-tool"
