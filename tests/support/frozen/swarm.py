@@ -34,7 +34,7 @@ FROZEN_IMAGE = "python:3.13-slim"
 
 def make_load_balancer(anchor: OverlayNetwork, release: str) -> SwarmLoadBalancer:
     volume = ("--volume", f"{anchor.name}:/data") if parse_release(release) >= (1, 1) else ()
-    lb = SwarmLoadBalancer(anchor, *volume, "--stop-timeout", "1", replicas=2)
+    lb = SwarmLoadBalancer(anchor, *volume, "--image", FROZEN_IMAGE, "--stop-timeout", "1", replicas=2)
 
     # With this variable, the harness changes some defaults, which would count as an edit.
     lb.wrap("env", "-u", LOG_SOCKET_VARIABLE)

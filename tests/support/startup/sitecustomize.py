@@ -79,18 +79,23 @@ _CHANGES = {
 }
 
 
-class _ChangingFinder:
-    """Changes a module right after its import. An earlier import would alter how the program starts."""
+class ChangingFinder:
+    """Changes a module right after its import. An earlier import would alter how the program starts, and
+    extensions that are written in Rust refuse one before Python has run `sitecustomize`.
+    """
+
+    def __init__(self, changes):
+        self._changes = changes
 
     def find_spec(self, name, path, target=None):
-        if name not in _CHANGES or (spec := PathFinder.find_spec(name, path)) is None:
+        if name not in self._changes or (spec := PathFinder.find_spec(name, path)) is None:
             return None
 
         execute = spec.loader.exec_module
 
         def execute_and_change(module):
             execute(module)
-            _CHANGES[name](module)
+            self._changes[name](module)
 
         spec.loader.exec_module = execute_and_change
         return spec
@@ -115,5 +120,5 @@ def _run_next_sitecustomize():
 
 if __name__ == "sitecustomize":
     if LOG_SOCKET_VARIABLE in os.environ:
-        sys.meta_path.insert(0, _ChangingFinder())
+        sys.meta_path.insert(0, ChangingFinder(_CHANGES))
     _run_next_sitecustomize()
