@@ -1,6 +1,8 @@
 """The shell script with which a note tells the user to move data into a directory."""
 
+import sqlite3
 import subprocess
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -14,7 +16,7 @@ def run(script: str) -> "subprocess.CompletedProcess[str]":
 
 
 def read_files(directory: Path) -> dict[str, str]:
-    files = filter(Path.is_file, directory.rglob("*"))
+    files = (path for path in directory.rglob("*") if path.is_file() and not path.is_symlink())
     return {str(file.relative_to(directory)): file.read_text() for file in files}
 
 
@@ -25,6 +27,20 @@ def test_files_move_beside_others(tmp_path: Path) -> None:
     script = format_move(tmp_path, ["app.db*", "*.jpg"], "data")
     assert run(script).returncode == 0
     assert read_files(tmp_path) == {f"data/{name}": text for name, text in (files | {"other": ""}).items()}
+
+
+def test_the_running_program_keeps_using_its_database(tmp_path: Path) -> None:
+    def query(statement):
+        with closing(sqlite3.connect(tmp_path / "app.db", isolation_level=None)) as database:
+            return database.execute(statement).fetchall()
+
+    query("CREATE TABLE orders AS SELECT 1")
+    write_files(tmp_path, {"a.jpg": "photo"})
+    assert run(format_move(tmp_path, ["app.db*", "*.jpg"], "data")).returncode == 0
+
+    query("INSERT INTO orders VALUES (2)")
+    assert query("SELECT * FROM orders") == [(1,), (2,)]
+    assert {path.name: path.is_symlink() for path in tmp_path.iterdir()} == {"app.db": True, "data": False}
 
 
 @pytest.mark.parametrize(

@@ -21,4 +21,9 @@ def format_move(parent: PurePath, patterns: Collection[str], name: str) -> str:
         f"mkdir -p {name}",
         f"mv {files} {name}/",
     ]
+
+    # Even a heartbeat can make the running program create an empty database in the old place. Uploads,
+    # whose patterns start with `*`, are written only by visitors.
+    if named := [f"{name}/{pattern}" for pattern in patterns if not pattern.startswith("*")]:
+        steps.append(f"ln -sf {' '.join(named)} .")
     return " && ".join(steps)
