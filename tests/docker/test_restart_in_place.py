@@ -7,6 +7,7 @@ import pytest
 
 from analysis.harness.docker_cli import docker
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.backends.docker.volumes.writable_layer import READY_MARKER
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.docker.balancer import DockerBalancer, build_replica_options
 from tests.support.docker.engine import list_containers, list_set_aside
@@ -90,6 +91,7 @@ def test_copy_of_the_data_starts_without_a_stale_pid_file(lb: DockerBalancer) ->
     ids = lb.container_ids()
     run(lb, "restart")
     assert lb.container_ids() == ids, "the copied files are data too"
+    assert READY_MARKER in docker("diff", *ids.values()), "what its start has written is no data"
 
 
 def test_status_names_the_command_that_starts_without_broken_data(lb: DockerBalancer, fleet: str) -> None:

@@ -1,6 +1,7 @@
 """Copies only the data of a container that cannot start, so that a stale PID file or cache stays behind."""
 
 import asyncio
+import os
 import tarfile
 import tempfile
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
@@ -12,7 +13,12 @@ from aiodocker import Docker
 from loadbalancer.artifacts.folders.file_kinds import JOURNAL_SUFFIXES, is_cache_directory
 from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.engine_types import ContainerDetails
-from loadbalancer.backends.docker.volumes.writable_layer import list_changes, select_paths
+from loadbalancer.backends.docker.volumes.writable_layer import (
+    COPY_MARKER,
+    list_changes,
+    select_paths,
+    write_marker,
+)
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.container_data import WrittenFile
 
@@ -45,6 +51,10 @@ async def copy_data(
                 await engine_api.extract_archive(docker, target_id, str(parent), _read(filtered, on_progress))
         except (OSError, tarfile.TarError) as error:
             raise BackendError(f"cannot copy {path} to a new container: {error}") from error
+
+    # A program may save these files again as it starts, and they must still count as data.
+    places = sorted({f"{file.directory or file.path}\0" for file in files})
+    await write_marker(docker, target_id, COPY_MARKER, os.fsencode("".join(places)))
 
 
 def _select_data(files: Collection[WrittenFile], changed: Iterable[str]) -> set[str]:

@@ -5,18 +5,14 @@ file in the container, which survives whatever the container's other files survi
 """
 
 import asyncio
-import io
 import math
-import tarfile
-from collections.abc import AsyncIterator
 from contextlib import suppress
 
 from aiodocker import Docker
 
 from loadbalancer.artifacts.folders.file_kinds import FILE_TIME_LAG_SECONDS
-from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.client import engine_call
-from loadbalancer.backends.docker.volumes.writable_layer import READY_MARKER
+from loadbalancer.backends.docker.volumes.writable_layer import READY_MARKER, write_marker
 from loadbalancer.backends.docker.volumes.written_files import inspect_container
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules
@@ -101,15 +97,6 @@ class StartupTracker:
         # The container may be gone or read-only. Without a marker, more of its files count as data.
         with suppress(BackendError):
             async with engine_call("mark a replica as ready"):
-                await engine_api.extract_archive(docker, container_id, "/", _pack_marker(ready_at))
+                await write_marker(docker, container_id, READY_MARKER, mtime=ready_at)
             if self._ready_times.get(container_id) == ready_at:
                 self.forget(container_id)
-
-
-async def _pack_marker(ready_at: float) -> AsyncIterator[bytes]:
-    member = tarfile.TarInfo(READY_MARKER.removeprefix("/"))
-    member.mtime = ready_at
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as archive:
-        archive.addfile(member)
-    yield buffer.getvalue()

@@ -8,6 +8,7 @@ container that has written only generated files needs no archive.
 
 import asyncio
 import io
+import os
 import tarfile
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
@@ -23,7 +24,12 @@ from loadbalancer.artifacts.folders.file_kinds import FileKind
 from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.client import engine_call, ignore_not_found
 from loadbalancer.backends.docker.engine_types import ContainerDetails
-from loadbalancer.backends.docker.volumes.writable_layer import READY_MARKER, ChangeKind, list_changes
+from loadbalancer.backends.docker.volumes.writable_layer import (
+    COPY_MARKER,
+    READY_MARKER,
+    ChangeKind,
+    list_changes,
+)
 from loadbalancer.config.values.data_paths import is_covered, is_disposable
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules, WrittenFile
@@ -187,6 +193,8 @@ class WrittenContainerFiles:
         self._changed: set[PurePath] = set()
         """Every path that differs from the image, including generated files."""
         self._added: set[PurePath] = set()
+        self._copied: list[PurePath] = []
+        """Where the container has got the data of another one."""
         self._kinds: dict[PurePath, FileKind] = {}
         self._has_code: dict[PurePath, bool] = {PurePath("/"): True}
 
@@ -241,6 +249,8 @@ class WrittenContainerFiles:
         """Correct the kinds of the paths, and drop those that hold no data."""
         if paths and self._ready_at is None and PurePath(READY_MARKER) in self._changed:
             self._ready_at = await self._read_ready_time()
+        if PurePath(COPY_MARKER) in self._changed:
+            self._copied = await self._read_copied_paths()
 
         unread = set(paths)
         tried = {PurePath("/")}
@@ -270,6 +280,14 @@ class WrittenContainerFiles:
         archive = await self._reader.read_archive(marker, FILE_ARCHIVE_BYTES) or b""
         return next((member.mtime for member in list_members(archive)), None)
 
+    async def _read_copied_paths(self) -> list[PurePath]:
+        archive = await self._reader.read_archive(PurePath(COPY_MARKER), DIRECTORY_ARCHIVE_BYTES) or b""
+        if (member := next(list_members(archive), None)) is None:
+            return [PurePath("/")]  # Any file may be a copy.
+
+        contents = os.fsdecode(archive[member.offset_data : member.offset_data + member.size])
+        return [PurePath(path) for path in contents.split("\0")[:-1]]
+
     async def _judge(self, path: PurePath, archive: bytes, member: tarfile.TarInfo | None) -> None:
         """Drop a path that is an empty directory, a socket, a link or a product of the container's start."""
         # The archive of a directory has a file's second name as a hard link.
@@ -283,6 +301,9 @@ class WrittenContainerFiles:
 
     async def _is_from_startup(self, path: PurePath, second: int) -> bool:
         """Return whether a file that was last changed in the given second predates the first request."""
+        if is_covered(path, self._copied):
+            return False
+
         # A file from before the container was either copied in with its time, or only got another owner.
         if second < int(_parse_time(self._details["Created"])):
             if self._image_time is None:

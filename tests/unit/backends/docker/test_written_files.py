@@ -14,7 +14,7 @@ from loadbalancer.api.findings import to_notes
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.artifacts.folders.file_kinds import SQLITE_HEADER
 from loadbalancer.backends.docker.volumes import written_files
-from loadbalancer.backends.docker.volumes.writable_layer import READY_MARKER, ChangeKind
+from loadbalancer.backends.docker.volumes.writable_layer import COPY_MARKER, READY_MARKER, ChangeKind
 from loadbalancer.backends.docker.volumes.written_files import ContainerReader, WrittenContainerFiles
 from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules, NewVolume
@@ -118,6 +118,14 @@ async def test_file_of_unknown_kind_is_data_unless_the_start_wrote_it(
 
 async def test_file_of_unknown_kind_is_data_without_a_marker() -> None:
     assert await list_data({"/app/config.json": 60}) == ["/app/config.json"]
+
+
+async def test_copied_file_stays_data_if_the_start_saves_it_again() -> None:
+    times = {READY_MARKER: 70.5, "/app/data/orders.json": 60, "/app/run/setup-done": 60}
+    reader = MemoryContainer(dict.fromkeys(times, b"") | {COPY_MARKER: b"/app/a.json\0/app/data\0"}, times)
+
+    data = await WrittenContainerFiles(reader, DETAILS, ContainerRules()).inspect("shop-1", {})
+    assert [str(file.path) for file in data.files] == ["/app/data/orders.json"]
 
 
 async def test_one_late_file_is_found_among_hundreds_from_the_start() -> None:
