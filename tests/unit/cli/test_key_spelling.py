@@ -30,6 +30,7 @@ def test_other_flags_stay(message: str) -> None:
     ("command", "has_project", "expected"),
     [
         ("up", True, "`start-timeout`"),
+        ("up", False, "`start-timeout`"),
         ("deploy", True, "--start-timeout"),
         ("status", False, "--start-timeout"),
     ],
