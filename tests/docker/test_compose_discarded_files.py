@@ -124,8 +124,8 @@ def test_a_second_writer_is_refused_in_a_dry_run_too(project: UserProject) -> No
     project.loadbalancer("up")
 
     project.write("compose.override.yaml", "x-loadbalancer: {target-concurrency: 5}")
-    assert "set max-replicas to 1" in project.loadbalancer("up", "--dry-run", status=1)
-    assert "set max-replicas to 1" in project.loadbalancer("up", status=1)
+    assert "set max-replicas to 1" in project.loadbalancer("up", "--dry-run", status=2)
+    assert "set max-replicas to 1" in project.loadbalancer("up", status=2)
     assert "update-order" in project.loadbalancer("scale", "2", status=1)
 
 
