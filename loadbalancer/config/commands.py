@@ -10,6 +10,7 @@ from pydantic import BaseModel
 from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.settings import GLOBAL_OPTIONS, Settings
 from loadbalancer.config.values.shell import add_shell, needs_shell
+from loadbalancer.config.values.shell_syntax import has_several_lines, join_lines
 from loadbalancer.config.values.traits import HoldsCommand, collect_traits
 
 Options = TypeVar("Options", bound=BaseModel)
@@ -17,6 +18,11 @@ Options = TypeVar("Options", bound=BaseModel)
 NO_SHELL_PROBLEM = (
     "has shell syntax, but gets further arguments, and so runs without a shell; put that word in single "
     "quotes, or move the command into a script"
+)
+
+_JOINED_LINES_PROBLEM = (
+    "has several lines, which run as a single command, because an earlier release has stored it without a "
+    "shell; it gets one from `up` or `apply`, or if you edit it"
 )
 
 _Path = tuple[str, ...]
@@ -36,12 +42,20 @@ def add_shells(settings: Settings) -> Settings:
 
 
 def check_commands(settings: Settings) -> Iterator[tuple[str, str]]:
-    """Yield the key and the problem of each command that cannot get the shell that it needs."""
+    """Yield the key and the problem of each command that lacks the shell that it needs."""
     for path, command in _iter_commands(settings):
         try:
             _add_shell(settings, path, command)
         except ValueError as error:
-            yield ".".join((*path[:-1], to_key(path[-1]))), str(error)
+            yield _format_key(path), str(error)
+        else:
+            # Only a stored command can still have them, because a shell gets its lines in quotes.
+            if has_several_lines(join_lines(command)):
+                yield _format_key(path), _JOINED_LINES_PROBLEM
+
+
+def _format_key(path: _Path) -> str:
+    return ".".join((*path[:-1], to_key(path[-1])))
 
 
 def keep_stored_commands(options: Options, stored: Options) -> Options:

@@ -89,6 +89,24 @@ async def test_stored_command_keeps_its_arguments(world, monkeypatch, how, comma
         assert (get_version(world), await world.get_config_errors()) == (stored, "")
 
 
+async def test_status_names_a_stored_command_whose_lines_run_as_one(world, monkeypatch):
+    await start_earlier_release(world, monkeypatch, service_table("shop") + CRON)
+    await world.restart("stop")
+    await world.settle()
+
+    async def is_named():
+        return "cron.copy.command in [service.shop]: has several lines" in str(
+            await world.admin_request("GET", "/lb/status")
+        )
+
+    assert await is_named()
+    assert (await world.admin_request("POST", "/lb/services/shop/deploy", {}))[0] == 400
+
+    await world.apply(service_table("shop") + CRON)
+    await world.settle()
+    assert not await is_named()
+
+
 async def test_apply_gives_a_stored_command_its_shell_for_good(world, monkeypatch):
     await start_earlier_release(world, monkeypatch, service_table("shop", command=COMMAND))
 
