@@ -112,7 +112,7 @@ def _generate_ids(rng: random.Random, sample: float, starts_traces: bool) -> Ite
     limit = b"%016x" % round(sample * (1 << 64))
     while True:
         traces = hexlify(rng.randbytes(16 * ID_BATCH_SIZE))
-        spans = rng.randbytes(8 * ID_BATCH_SIZE)
+        spans = rng.randbytes(8 * ID_BATCH_SIZE) if starts_traces else b""
         for index in range(ID_BATCH_SIZE):
             trace = traces[32 * index : 32 * index + 32]
             if not starts_traces:
