@@ -118,6 +118,10 @@ def capacity(preset_name: str | OwnRing) -> int:
     return preset_of(preset_name).capacity
 
 
+def _write_nothing(_slot: int) -> None:
+    """The `_write` of a complete ring. Compiled, a lambda would keep the ring from being copied."""
+
+
 @mypyc_attr(weakrefs=True)
 @dataclass(frozen=True)
 class Ring:
@@ -133,7 +137,7 @@ class Ring:
     """For each occupied slot, the number of the member that occupies it. For a free slot, the number of the
     member that owns its keys if a lookup has cached it, otherwise 0.
     """
-    _write: Callable[[int], None] = field(default=lambda slot: None, repr=False, compare=False)
+    _write: Callable[[int], None] = field(default=_write_nothing, repr=False, compare=False)
     """Computes the placement around a slot on demand (see `Unshared`). It must be called before `_held` or
     `_owners` is read at that slot.
     """

@@ -1,5 +1,6 @@
 """Properties of all rings and of the classic rings. `test_default_ring` measures the default ring."""
 
+import copy
 import hashlib
 import os
 import random
@@ -267,6 +268,7 @@ A change of a digest means that keys move at an upgrade.
 """
 
 DIGEST = """
+import copy
 import hashlib
 from loadbalancer.routing.ring import PRESETS, Ring
 for name in PRESETS:
@@ -420,3 +422,8 @@ def test_lazy_ring_matches_eager_ring(numbers: tuple[int, ...]) -> None:
         for key in map(str, range(edge - 601, edge + 600, 20)):
             assert Ring.build(by_slot, numbers).owner(key) == whole.owner(key)
             assert [*Ring.build(by_slot, numbers).walk(key)] == [*whole.walk(key)]
+
+
+def test_a_classic_ring_can_be_copied() -> None:
+    ring = Ring.build("classic", [1, 2, 3])
+    assert list(copy.deepcopy(ring).walk("7")) == list(ring.walk("7"))
