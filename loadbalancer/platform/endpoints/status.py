@@ -8,8 +8,9 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from itertools import repeat
 
+from pydantic import BaseModel, Field
 from quart import Quart, Response, request
-from quart_schema import document_response
+from quart_schema import document_querystring, document_response
 
 from loadbalancer import __version__
 from loadbalancer.admin.common.response_schemas import document_errors, make_response_type
@@ -18,6 +19,7 @@ from loadbalancer.admin.common.service_context import (
     current_pool,
     get_current_service_name,
 )
+from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.api.advice import advise_on_drift
 from loadbalancer.api.commands import list_commands
 from loadbalancer.api.defaults import get_state_folder
@@ -120,6 +122,12 @@ PageChecksResponse = make_response_type(
 )
 
 
+class StatusQuery(BaseModel):
+    """Query parameters of `/lb/status`."""
+
+    also: str = Field("", description="services to judge with the one in the path, separated by commas")
+
+
 def add_status_endpoint(app: Quart, control: Control) -> None:
 
     @app.get("/lb/usage")
@@ -139,26 +147,34 @@ def add_status_endpoint(app: Quart, control: Control) -> None:
         return success_response(PageCheckList(checks=[check.as_dict() for check in checks]))
 
     @app.get("/lb/status")
+    @document_querystring(StatusQuery)
     @document_response(StatusResponse)
     async def status() -> Response:
         """Get the status of all services, or of the one in the path, with problems and suggested fixes."""
-        return success_response(await build_status_report(control))
+        query = validate_fields(StatusQuery, request.args.to_dict())
+        return success_response(await build_status_report(control, also=query.also.split(",")))
 
 
-async def build_status_report(control: Control, clicked: ClickedFaults | None = None) -> StatusReport:
+async def build_status_report(
+    control: Control, clicked: ClickedFaults | None = None, also: Collection[str] = ()
+) -> StatusReport:
     """Return the status for the current request.
 
     Args:
         clicked: The playground's faults, if the problems that they cause should be left out.
+        also: The services to judge together with the one in the path.
     """
     kept_data = await control.list_kept_data()
     name, file = get_current_service_name(), control.find_config_file()
+    judged = {name, *also}
     controllers = list(control.controllers.values())
     certificates = control.context.certificates.list_states()
     config_errors, config_warnings = control.list_config_errors(), control.context.warnings
     if has_service_prefix():
-        config_errors = [error for error in config_errors if _concerns_service(error, name)]
-        config_warnings = tuple(warning for warning in config_warnings if warning.service in ("", name))
+        config_errors = [error for error in config_errors if _concerns_any(error, judged)]
+        config_warnings = tuple(
+            warning for warning in config_warnings if not warning.service or warning.service in judged
+        )
 
     diagnoses = await asyncio.gather(
         *(start_task(controller.sampler.monitor.diagnose_with_output()) for controller in controllers)
@@ -205,8 +221,8 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
 
     judged_rows = rows
     if has_service_prefix():
-        problems = [problem for problem in problems if not problem.services or name in problem.services]
-        judged_rows = [row for row in rows if row.service == name]
+        problems = [problem for problem in problems if not problem.services or judged & {*problem.services}]
+        judged_rows = [row for row in rows if row.service in judged]
     level, verdict = summarize_status(judged_rows, problems)
     if clicked and excused and not diagnoses[0].problem:
         # The pool takes a frozen replica for a busy one, which is no problem. The playground knows better.
@@ -302,11 +318,11 @@ def _drop_outdated_errors(
     return errors
 
 
-def _concerns_service(error: str, service: str) -> bool:
-    """Return whether a configuration error concerns `service`. An error that names no service, such as an
-    unreadable file, holds up the changes of all.
+def _concerns_any(error: str, services: Collection[str]) -> bool:
+    """Return whether a configuration error concerns one of `services`. An error that names no service, such
+    as an unreadable file, holds up the changes of all.
     """
-    return not isinstance(error, ServiceConfigProblem) or error.service == service
+    return not isinstance(error, ServiceConfigProblem) or error.service in services
 
 
 def _find_server_warnings(control: Control) -> Iterator[StatusProblem]:

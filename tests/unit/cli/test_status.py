@@ -54,9 +54,11 @@ def test_piped_status_lists_every_service_of_the_project(monkeypatch: pytest.Mon
         for name in (*names, "foreign")
     ]
     report = {"level": "good", "verdict": "", "problems": [], "certificates": [], "services": services}
+    asked = []
 
     def respond(client: AdminClient, method: str, path: str, **_: Any) -> Any:
-        if path == "/lb/status":
+        if path.startswith("/lb/status"):
+            asked.append(path)
             return {**report, "service": client.service}
         return {"replicas": [make_row(f"{client.service}-1", 0)]}
 
@@ -64,6 +66,31 @@ def test_piped_status_lists_every_service_of_the_project(monkeypatch: pytest.Mon
     monkeypatch.setattr(AdminClient, "call", respond)
     rows = loadbalancer("status", "--once").stdout.splitlines()
     assert [row.split()[0] for row in rows] == ["shop-1", "shop-worker-1", "db-1", "db-worker-1"]
+    assert asked == ["/lb/status?also=db%2Cshop"], "each report makes the server examine every service"
+
+
+@pytest.mark.virtual_time
+async def test_joint_status_has_the_problems_of_its_services_and_no_others(world: ControlPlaneRig) -> None:
+    async def read(address: str) -> tuple[str, set[str]]:
+        _, report = await world.admin_request("GET", f"/lb/services/{address}")
+        return report["level"], {problem["trouble"] + problem["title"] for problem in report["problems"]}
+
+    # Two services each get a warning about an option, a failed deployment and an outage.
+    def configure(image: str) -> str:
+        tables = (service_table(name, image=image, min_replicas=1) for name in ("sick", "other"))
+        return service_table("well") + "".join(tables)
+
+    await world.start(configure("shop:1"))
+    await world.settle()
+    await world.restart("stop", configure("bad"))
+    await world.settle()
+    for name in ("sick", "other"):
+        await world.admin_request("POST", f"/lb/services/{name}/pause", {"maintenance": True})
+
+    level, problems = await read("sick/status")
+    assert len(problems) == 3
+    assert await read("well/status") == ("good", set())
+    assert await read("well/status?also=well,sick") == (level, problems)
 
 
 def test_live_table_survives_connection_error(monkeypatch: pytest.MonkeyPatch) -> None:
