@@ -1,10 +1,9 @@
 """Makes a process count what it holds when it gets `SIGNAL`, and write that into `TEST_CENSUS_FOLDER`."""
 
+import importlib
 import os
 import signal
 import sys
-
-from tests.support.startup.sitecustomize import ChangingFinder
 
 SIGNAL = signal.SIGVTALRM
 
@@ -23,12 +22,12 @@ LIMITS = {
 """With these lower limits, each history is full and each idle connection is closed at the first count."""
 
 
-def _lower_limits(module):
+def _lower_limits():
     for path, limit in LIMITS.items():
-        module_name, _, name = f"loadbalancer.{path}".rpartition(".")
-        if module_name == module.__name__:
-            assert hasattr(module, name), path
-            setattr(module, name, limit)
+        module_name, _, name = path.rpartition(".")
+        module = importlib.import_module(f"loadbalancer.{module_name}")
+        assert hasattr(module, name), path
+        setattr(module, name, limit)
 
 
 def _write_census(*_):
@@ -61,5 +60,4 @@ def _write_census(*_):
 if __name__ == "sitecustomize":
     signal.signal(SIGNAL, _write_census)
     if "serve" in sys.orig_argv:
-        modules = (f"loadbalancer.{path}".rpartition(".")[0] for path in LIMITS)
-        sys.meta_path.insert(0, ChangingFinder(dict.fromkeys(modules, _lower_limits)))
+        _lower_limits()

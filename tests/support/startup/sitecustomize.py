@@ -79,23 +79,18 @@ _CHANGES = {
 }
 
 
-class ChangingFinder:
-    """Changes a module right after its import. An earlier import would alter how the program starts, and
-    extensions that are written in Rust refuse one before Python has run `sitecustomize`.
-    """
-
-    def __init__(self, changes):
-        self._changes = changes
+class _ChangingFinder:
+    """Changes a module right after its import. An earlier import would alter how the program starts."""
 
     def find_spec(self, name, path, target=None):
-        if name not in self._changes or (spec := PathFinder.find_spec(name, path)) is None:
+        if name not in _CHANGES or (spec := PathFinder.find_spec(name, path)) is None:
             return None
 
         execute = spec.loader.exec_module
 
         def execute_and_change(module):
             execute(module)
-            self._changes[name](module)
+            _CHANGES[name](module)
 
         spec.loader.exec_module = execute_and_change
         return spec
@@ -111,14 +106,23 @@ def install():
 def _run_next_sitecustomize():
     """Run the module that this one hides, such as one with which a test injects a fault."""
     other_folders = [folder for folder in sys.path if folder != os.path.dirname(__file__)]
-    if spec := PathFinder.find_spec(__name__, other_folders):
-        from importlib.util import module_from_spec
+    spec = PathFinder.find_spec(__name__, other_folders)
 
-        sys.modules[__name__] = module = module_from_spec(spec)
-        spec.loader.exec_module(module)
+    # It waits for the start of the program, because pydantic cannot build a model while Python initializes.
+    def run_once(event, _):
+        nonlocal spec
+        if spec and event.startswith("cpython.run_"):
+            from importlib.util import module_from_spec
+
+            module, spec = module_from_spec(spec), None
+            sys.modules[__name__] = module
+            module.__spec__.loader.exec_module(module)
+
+    if spec:
+        sys.addaudithook(run_once)
 
 
 if __name__ == "sitecustomize":
     if LOG_SOCKET_VARIABLE in os.environ:
-        sys.meta_path.insert(0, ChangingFinder(_CHANGES))
+        sys.meta_path.insert(0, _ChangingFinder())
     _run_next_sitecustomize()
