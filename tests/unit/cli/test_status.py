@@ -92,6 +92,9 @@ async def test_joint_status_has_the_problems_of_its_services_and_no_others(world
     assert await read("well/status") == ("good", set())
     assert await read("well/status?also=well,sick") == (level, problems)
 
+    _, report = await world.admin_request("GET", "/lb/services/well/status?also=sick")
+    assert report["verdict"].startswith("1 of 2 services")
+
 
 def test_live_table_survives_connection_error(monkeypatch: pytest.MonkeyPatch) -> None:
     version = {"version": 1, "image": None, "image_id": None}
