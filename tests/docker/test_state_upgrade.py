@@ -24,6 +24,7 @@ from tests.support.docker.balancer import DockerBalancer, build_replica_options
 from tests.support.docker.engine import list_containers
 from tests.support.docker.user_project import UserProject
 from tests.support.election import extend_election_timeouts
+from tests.support.folders import write_files
 from tests.support.harness import LoadBalancer, eventually
 from tests.support.hot_restart import hot_restart
 from tests.support.releases import BEFORE_2_0, WITH_HEARTBEAT_PORT, Installation
@@ -209,6 +210,12 @@ def test_an_earlier_release_neither_serves_nor_changes_the_new_state(
         assert lb.request_status() == 200
 
 
+IMPORT_FAULT = """\
+import sys
+sys.addaudithook(lambda event, _: event.startswith("cpython.run_") and __import__("fault"))
+"""
+"""It waits for the start of the program, because pydantic cannot build a model while Python initializes."""
+
 NOTES = """\
 services:
   notes:
@@ -257,8 +264,7 @@ def test_up_upgrades_a_compose_project_and_the_manual_returns(
     replicas = project.list_replicas("notes")
 
     # The new load balancer serves for a moment, and exits.
-    (tmp_path / "fault").mkdir()
-    (tmp_path / "fault/sitecustomize.py").write_text(FAIL_WHILE_SERVING)
+    write_files(tmp_path / "fault", {"sitecustomize.py": IMPORT_FAULT, "fault.py": FAIL_WHILE_SERVING})
     broken = build_image(project, "broken", tmp_path / "fault", "true")
     assert "out of luck" in project.loadbalancer("up", "--lb-image", broken, status=1)
     assert get_own_release() == "1.14.0"

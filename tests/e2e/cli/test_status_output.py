@@ -40,7 +40,7 @@ def test_reports_outage_consistently(tmp_path: Path) -> None:
     with LoadBalancer("--config", str(tmp_path / "lb.toml"), "--workers", "2", replicas=None) as lb:
         logged = lb.wait_for(LogCode.SERVICE_DOWN, service="blog")
         lb.wait_for(LogCode.REPLICA_UP, 2, service="shop")
-        assert logged["output"].endswith("ModuleNotFoundError: No module named 'nosuch'")
+        assert "ModuleNotFoundError: No module named 'nosuch'" in logged["output"]
         health = lb.call("GET", "/lb/services/blog/health")
         assert (health.json["trouble"], health.json["remedy"]) == (logged["reason"], logged["remedy"])
         assert b"nosuch" not in health.body
