@@ -11,6 +11,7 @@ ROOT = Path(__file__).parents[3]
 
 WINDOWS = """
 import os, runpy, signal, sys
+import asyncio  # It calls os.sysconf only where sockets have sendmsg, which those of Windows lack.
 
 for name in ("setitimer", "getitimer", "SIGVTALRM", "SIGPROF", "SIGALRM", "SIGKILL", "SIGHUP", "ITIMER_REAL"):
     delattr(signal, name)
