@@ -5,8 +5,10 @@ the fingerprint unique, which slows the search but never makes it miss a run.
 """
 
 import asyncio
+import ctypes
 import gc
 import random
+import sys
 import types
 from collections.abc import Hashable, Iterable
 from enum import Enum
@@ -17,6 +19,9 @@ from server.cluster.node import PendingRequest
 _PRIMITIVE_TYPES = frozenset({type(None), int, str, bytes})
 _SINGLETON_TYPES = (type, types.ModuleType, types.CodeType, Enum)
 """Types whose instances are identical in every run."""
+
+_INTEGER_TAG = 0b11
+"""The low bits of a value on CPython's stack that is an integer, and no reference."""
 
 
 class StateFingerprint:
@@ -72,6 +77,23 @@ def future_callbacks(future: "asyncio.Future[Any]") -> list[Any]:
     return [callback for callback, _ in future._callbacks or ()]
 
 
+def _read_loop_indexes(generator: object, code: types.CodeType) -> tuple[int, ...]:
+    """Return how far each loop over a sequence has come in a suspended coroutine or generator.
+
+    Since Python 3.15, such a loop has no iterator object. Its index lies on the frame's stack as a tagged
+    integer, which neither the garbage collector nor the frame object shows.
+    """
+    if sys.version_info < (3, 15):
+        return ()
+
+    # The stack is the end of the object, and the stack pointer is the only field that points into it.
+    start, size = id(generator), generator.__sizeof__()
+    words = memoryview(ctypes.string_at(start, size)).cast("N")
+    bottom = len(words) - code.co_stacksize
+    top = min(word - start for word in words[:bottom] if start < word <= start + size) // words.itemsize
+    return tuple(word for word in words[bottom:top] if word & _INTEGER_TAG == _INTEGER_TAG)
+
+
 def _get_children(value: Any) -> Iterable[Any]:
     """Return the components of an object's state.
 
@@ -96,6 +118,7 @@ def _get_children(value: Any) -> Iterable[Any]:
         return (
             frame.f_lasti,
             names,
+            _read_loop_indexes(value, frame.f_code),
             *(referent for referent in gc.get_referents(value) if referent is not frame),
         )
     if isinstance(value, asyncio.Future):

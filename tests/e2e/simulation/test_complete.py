@@ -97,6 +97,11 @@ def test_fingerprint_covers_coroutine_state() -> None:
         for _ in [0, 0, 0]:
             await asyncio.sleep(0)
 
+    async def nests(outer: Any) -> None:
+        for _ in outer:
+            for _ in (0, 0):
+                await asyncio.sleep(0)
+
     def after(work: Any, steps: int = 1) -> Hashable:
         with closing(work):
             for _ in range(steps):
@@ -105,6 +110,9 @@ def test_fingerprint_covers_coroutine_state() -> None:
 
     assert after(adds([1])) == after(adds([1])) != after(adds([2]))
     assert after(loops()) == after(loops()) != after(loops(), 2)
+    for outer in ([0, 0, 0], "aaa", b"aaa", range(3)):
+        assert len({after(nests(outer), steps) for steps in (*range(7), *range(7))}) == 7
+
     shared: list[int] = []
     assert StateFingerprint().add(shared, shared).value() != StateFingerprint().add([], []).value()
     with Path(__file__).open() as unknown:
