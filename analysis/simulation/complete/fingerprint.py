@@ -88,7 +88,7 @@ def _read_loop_indexes(generator: object, code: types.CodeType) -> tuple[int, ..
 
     # The stack is the end of the object, and the stack pointer is the only field that points into it.
     start, size = id(generator), generator.__sizeof__()
-    words = memoryview(ctypes.string_at(start, size)).cast("N")
+    words = memoryview(ctypes.string_at(start, size)).cast("P")
     bottom = len(words) - code.co_stacksize
     top = min(word - start for word in words[:bottom] if start < word <= start + size) // words.itemsize
     return tuple(word for word in words[bottom:top] if word & _INTEGER_TAG == _INTEGER_TAG)
