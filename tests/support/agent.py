@@ -10,6 +10,7 @@ import os
 import socket
 import sys
 import threading
+import traceback
 from concurrent.futures import Future
 
 
@@ -27,6 +28,13 @@ def _run_command(loop: asyncio.AbstractEventLoop, command: str) -> str:
     return "\n".join("cancelled" for task in tasks if _task_name(task) == task_name and task.cancel())
 
 
+def _find_loop() -> asyncio.AbstractEventLoop:
+    """Return the loop of the main thread, which is inside `Runner.run`."""
+    frames = traceback.walk_stack(sys._current_frames()[threading.main_thread().ident])
+    frame = next(frame for frame, _ in frames if frame.f_code is asyncio.Runner.run.__code__)
+    return frame.f_locals["self"].get_loop()
+
+
 def _serve(folder: str) -> None:
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(os.path.join(folder, str(os.getpid())))
@@ -35,16 +43,12 @@ def _serve(folder: str) -> None:
             connection, _ = listener.accept()
             with connection:
                 command = connection.recv(1000).decode()
-                # The set of all tasks has no public name. Its name before Python 3.12 was `_all_tasks`.
-                name = "_scheduled_tasks" if sys.version_info >= (3, 12) else "_all_tasks"
-                tasks: list[asyncio.Task[object]] = list(getattr(asyncio.tasks, name))
-                loop = next(task.get_loop() for task in tasks if task.get_loop().is_running())
                 response: Future[str] = Future()
 
                 def reply(command: str = command, response: "Future[str]" = response) -> None:
                     response.set_result(_run_command(asyncio.get_running_loop(), command))
 
-                loop.call_soon_threadsafe(reply)
+                _find_loop().call_soon_threadsafe(reply)
                 connection.sendall(response.result().encode())
 
 
