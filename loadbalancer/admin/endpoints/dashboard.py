@@ -54,9 +54,13 @@ class StaticAsset:
     headers: dict[str, str]
 
 
-def strip_comments(script: bytes) -> bytes:
-    """Remove the comments of a script or a style sheet, to save bytes. Line numbers stay the same."""
-    return _COMMENT_LINES.sub(lambda comment: b"\n" * comment[0].count(b"\n"), script)
+def minify(script: bytes) -> bytes:
+    """Remove the comments and the indentation of a script or a style sheet. Line numbers stay the same.
+
+    A string that spans lines would lose them too.
+    """
+    code = _COMMENT_LINES.sub(lambda comment: b"\n" * comment[0].count(b"\n"), script)
+    return re.sub(rb"(?m)^ +", b"", code)
 
 
 @cache
@@ -68,7 +72,7 @@ def load_assets() -> dict[str, StaticAsset]:
         if content_type is not None:
             content = file.read_bytes()
             if file.name.endswith((".js", ".css")):
-                content = strip_comments(content)
+                content = minify(content)
 
             headers = {
                 "Content-Type": content_type,

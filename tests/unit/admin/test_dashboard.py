@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from loadbalancer.admin.endpoints.dashboard import CONTENT_SECURITY_POLICY, load_assets, strip_comments
+from loadbalancer.admin.endpoints.dashboard import CONTENT_SECURITY_POLICY, load_assets, minify
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin
@@ -20,9 +20,9 @@ def test_dashboard_size_is_limited() -> None:
     assert sum(len(file.content) for file in FILES.values()) < MAX_DASHBOARD_BYTES
 
 
-def test_stripping_comments_keeps_code_and_line_numbers() -> None:
-    script = b'/*! license */\n// One.\n  /**\n   * Two.\n   */\nget("a//b"); /** Three. */\n'
-    assert strip_comments(script) == b'/*! license */\n\n\n\n\nget("a//b"); /** Three. */\n'
+def test_minifying_keeps_code_and_line_numbers() -> None:
+    script = b'/*! license */\n// One.\n  /**\n   * Two.\n   */\n  get("a//b"); /** Three. */\n'
+    assert minify(script) == b'/*! license */\n\n\n\n\nget("a//b"); /** Three. */\n'
 
 
 def test_dashboard_references_only_own_files() -> None:
