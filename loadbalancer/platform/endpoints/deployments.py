@@ -209,9 +209,9 @@ def _forecast_rollback(rollback: RollbackRequest) -> list[str]:
     if (record := planned.in_progress) is None:
         return []
 
-    running, target = service.desired.current_version, planned.find_version(record.target)
+    target = planned.find_version(record.target)
     effects = describe_rollback_effects(planned, record)
-    return forecast_switch(service.pool.replica_set, running, target) + ([effects] if effects else [])
+    return forecast_switch(service.pool.replica_set, target) + ([effects] if effects else [])
 
 
 def add_deployment_endpoints(app: Quart, control: Control) -> None:
@@ -246,7 +246,7 @@ def add_deployment_endpoints(app: Quart, control: Control) -> None:
         )
         if query.check:
             target = _plan_deployment(parsed)
-            forecast = forecast_switch(current_service().pool.replica_set, *target)
+            forecast = forecast_switch(current_service().pool.replica_set, target.version)
             return respond_with_plan(await _check_deployment(control, target), forecast)
 
         service, key = current_service(), await read_idempotency_key()

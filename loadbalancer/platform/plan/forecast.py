@@ -53,11 +53,12 @@ def forecast_removal(replica_set: ReplicaSet, hostnames: Collection[str]) -> lis
     return [f"this stops {names} after any open requests", effect]
 
 
-def forecast_switch(
-    replica_set: ReplicaSet, running: ServiceVersion | None, target: ServiceVersion | None
-) -> list[str]:
+def forecast_switch(replica_set: ReplicaSet, target: ServiceVersion | None) -> list[str]:
     """Describe the gap that visitors will notice when a service gets the version `target`, if any."""
-    if running is None or target is None or running.shares_replicas_with(target):
+    # During a deployment, a replica may be ahead of the service's current version.
+    if target is None or all(
+        replica.target.shares_replicas_with(target) for replica in replica_set.members()
+    ):
         return []
     if replica_set.size == 1 and replica_set.stops_web_first(target.spec):
         return [f"the only replica stops before its successor starts, so {_REQUESTS_WAIT}"]

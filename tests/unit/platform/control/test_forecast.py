@@ -74,6 +74,17 @@ async def test_deployment_and_rollback_name_a_gap(world, order):
     )
 
 
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+async def test_cancelling_a_deployment_names_a_gap(world, order):
+    await start(world, service_table("shop", update_order=order))
+    await world.call("POST", "/shop/deploy", {"env": {"A": "1"}, "bake": 600})
+    await asyncio.sleep(60)
+    assert (await world.call("GET", "/shop/deploy"))["state"] == "baking"
+
+    forecast = await fetch_forecast(world, "deploy", method="DELETE")
+    assert ("requests wait" in forecast) == (order == "stop-first")
+
+
 @pytest.mark.parametrize(("image", "changes"), [("shop:2", ["image changed"]), ("shop:1", [])])
 async def test_rollback_says_that_the_password_stays(world, image, changes):
     await start(world, service_table("shop"))
