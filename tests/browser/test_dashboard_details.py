@@ -27,7 +27,7 @@ LONG_HOSTNAME = "payment-gateway-production-primary-of-the-second-region"
 SKIP_SIX_MINUTES = "() => { const now = Date.now; Date.now = () => now() + 360_000; }"
 
 LONG_LINE = "out of words " * 40
-DISGUISED_LINE = "\x1b[31mstill\x1b[0m \u202ehere"
+DISGUISED_LINE = "\x1b[31mstill\x1b[0m \u202ehere\r100%"
 LOGGING_REPLICA = f"""sh -c 'echo begun; trap "echo {DISGUISED_LINE}" USR1
 trap "echo {LONG_LINE}; exit 1" TERM
 {replica_command("odd")} & while :; do wait; done'"""
@@ -76,7 +76,7 @@ async def test_streams_replica_logs(page: Page, lb: LoadBalancer) -> None:
     await expect(lines).to_have_text("begun\n")
     assert await find_accessibility_violations(page) == []
     os.kill(await asyncio.to_thread(lb.pid, "Server-1"), signal.SIGUSR1)
-    await expect(lines).to_have_text("begun\nstill here\n")
+    await expect(lines).to_have_text("begun\nstill here\n100%\n")
     await page.get_by_role("dialog").get_by_role("button").click()
     await expect(page.get_by_role("dialog")).to_be_hidden()
 

@@ -130,7 +130,7 @@ const CONTROLS = /\x1b(\[[0-?]*[ -/]*[@-~]|[\]PX^_][^\x07\x1b\n]*(\x07|\x1b\\)|[
 
 /** Return a program's output without its colours, and without anything that could hide or reorder text. */
 export function toPlainText(output) {
-  return output.replace(CONTROLS, "");
+  return output.replace(/\r(?=[^\r\n])/g, "\n").replace(CONTROLS, "");
 }
 
 /** Return the text that follows a replica's name in a Swarm. Other backends have no nodes. */
