@@ -108,10 +108,10 @@ async def test_retries_lost_response_idempotently(
         await (route.abort() if len(statuses) == 1 else route.continue_())
 
     await open_dashboard(page, lb)
-    await page.route("**/lb/replicas", lose_the_first_answer)
+    await page.route("**/replicas", lose_the_first_answer)
     await run_action(page, "add", n="1", hostnames="blue")
     await expect_success(page, 4, "Server-1, Server-2, Server-3, blue")
-    await page.unroute("**/lb/replicas")
+    await page.unroute("**/replicas")
     assert statuses == [200, 200]
     assert len(complaints) == 1
     complaints.clear()

@@ -14,6 +14,7 @@ from tests.support.browser.dashboard import (
     expect_connection,
     open_dashboard,
     replica_row,
+    run_action,
 )
 from tests.support.browser.pages import find_accessibility_violations
 from tests.support.harness import LoadBalancer, eventually, replica_command
@@ -51,6 +52,11 @@ DIALOGS = {
     "sign-out": ("[data-action=sign-out]", {}, None),
 }
 
+WATCH_BUTTON = """forecast => new MutationObserver(() => queueMicrotask(() => {
+  window.wasDisabled = forecast.parentElement.querySelector("[type=submit]").disabled;
+})).observe(forecast, { childList: true })"""
+"""Records whether the button is disabled when the forecast changes."""
+
 
 @pytest.fixture(scope="module")
 def lb(chromium, tmp_path_factory):
@@ -75,6 +81,12 @@ async def hold_changes(page):
 
     await page.route(re.compile(r"/lb/(?!page/|events)"), hold)
     return held
+
+
+async def drop_events(route):
+    """Serve the script of the event stream without its subscriptions to events."""
+    response = await route.fetch()
+    await route.fulfill(response=response, body=(await response.text()).replace("of EVENT_NAMES", "of []"))
 
 
 async def expect_input(dialog, fields):
@@ -168,6 +180,9 @@ async def test_outcome_appears_after_the_dialog_was_closed(page, lb, complaints)
 
     route = await held.get()
     await expect(page.get_by_label("Hostnames")).not_to_be_editable()
+
+    # Without a plan, the dialog cannot know whether the service takes another replica.
+    await expect(page.locator("dialog[open] p:not(:empty)")).to_have_count(0)
     await page.keyboard.press("Escape")
     await expect(page.locator("#outcomes .doing")).to_be_in_viewport(ratio=1)
 
@@ -216,6 +231,86 @@ async def test_forecast_follows_the_input(page, lb):
     await expect(page.locator(".forecast")).to_contain_text("503")
     await page.get_by_label("How many").fill("")
     await expect(page.locator(".forecast")).to_be_empty()
+
+
+async def open_removal_of_newest(page, lb, hostname):
+    wait_for_deployment(lb)
+    assert lb.call("POST", "/add", {"n": 1, "hostnames": [hostname]}).status == 200
+    await open_dashboard(page, lb)
+    await action_button(page, "remove").click()
+    await expect(page.locator(".forecast")).to_contain_text(hostname)
+
+
+async def test_forecast_follows_the_service(page, lb):
+    await open_removal_of_newest(page, lb, "first")
+    await page.locator(".forecast").evaluate(WATCH_BUTTON)
+
+    assert lb.call("POST", "/add", {"n": 1, "hostnames": ["second"]}).status == 200
+    await expect(page.locator(".forecast")).to_contain_text("second")
+    assert await page.evaluate("wasDisabled"), "a click that is under way must not accept the new forecast"
+
+    await confirm_dialog(page)
+    assert {"first", "second"} & {*lb.members()} == {"first"}
+
+
+async def test_click_does_not_act_on_an_outdated_forecast(page, lb):
+    # The page hears of no change, and learns of it only through the click.
+    await page.route("**/lb/page/stream.js", drop_events)
+    await open_removal_of_newest(page, lb, "named")
+    await page.unroute_all()
+    assert lb.call("POST", "/add", {"n": 1, "hostnames": ["newer"]}).status == 200
+
+    await page.locator("dialog[open] button[type=submit]").click()
+    await expect(page.locator(".refusal")).to_contain_text("changed")
+    await expect(page.locator(".forecast")).to_contain_text("newer")
+    assert {"named", "newer"} <= {*lb.members()}
+
+    await confirm_dialog(page)
+    assert {"named", "newer"} & {*lb.members()} == {"named"}
+
+
+async def test_cancel_during_the_last_check_sends_nothing(page, lb):
+    await open_removal_of_newest(page, lb, "spared")
+    changes, is_closed = await hold_changes(page), asyncio.Event()
+
+    async def hold_check(route):
+        await is_closed.wait()
+        await route.continue_()
+
+    await page.route("**/remove?check=true", hold_check)
+
+    await page.locator("dialog[open] button[type=submit]").click()
+    await page.locator(".forecast").evaluate("forecast => { window.closedForm = forecast.parentElement; }")
+    await page.keyboard.press("Escape")
+    is_closed.set()
+
+    await page.wait_for_function("() => !closedForm.textContent.includes('Checking')")
+    assert "Removing" not in await page.evaluate("closedForm.textContent")
+    assert changes.empty()
+    await page.unroute_all(behavior="ignoreErrors")
+
+
+@pytest.mark.parametrize(
+    ("fields", "body"), [({}, {}), ({"bake": "0", "batch": "2"}, {"bake": 0, "batch": 2})]
+)
+async def test_deploy_sends_only_the_pace_that_the_user_has_typed(page, lb, fields, body):
+    wait_for_deployment(lb)
+    await open_dashboard(page, lb)
+    async with page.expect_request("**/deploy?consent=") as sent:
+        await run_action(page, "deploy", **fields)
+    assert (await sent.value).post_data_json == body
+
+
+async def test_cancelled_deployment_does_not_blame_the_commit_that_stays(page, lb):
+    wait_for_deployment(lb)
+    commit = {"commit": "c" * 40, "commit_subject": "Good commit"}
+    assert lb.call("POST", "/lb/deploy", commit).status == 202
+    wait_for_deployment(lb)
+    assert lb.call("POST", "/lb/deploy", {**commit, "env": {"ONLY": "1"}, "bake": 600}).status == 202
+    assert lb.call("DELETE", "/lb/deploy").status == 202
+
+    await open_dashboard(page, lb)
+    await expect(page.locator("#deployment-text")).to_contain_text("ONLY added) was rolled back")
 
 
 async def test_rollback_names_the_commit_that_it_undoes(page, lb):

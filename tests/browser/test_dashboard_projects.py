@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Page, expect
 
-from tests.support.browser.dashboard import visit_dashboard
+from tests.support.browser.dashboard import action_button, confirm_dialog, visit_dashboard
 from tests.support.browser.pages import check_layout_and_accessibility
 from tests.support.deployments import assert_succeeds
 from tests.support.folders import write_files
@@ -56,6 +56,23 @@ async def test_second_service_gives_the_open_page_the_banner_of_the_overview(
         assert_succeeds(await asyncio.to_thread(run_in, write_project(tmp_path, "shop", ["store"]), lb, "up"))
         await expect(page.locator("#services")).to_be_visible()
         await expect(page.locator("#verdict")).not_to_contain_text("posts", use_inner_text=True)
+        await page.goto("about:blank")
+
+
+async def test_dialog_stays_with_its_service_when_a_second_one_arrives(page: Page, tmp_path: Path) -> None:
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        config = f"[service.shop]\nreplicas = 1\ncommand = {json.dumps(replica_command('plain'))}\n"
+        shop = write_files(tmp_path / "shop", {"lb.toml": config})
+        assert_succeeds(await asyncio.to_thread(run_in, shop, lb, "up"))
+        await visit_dashboard(page, lb)
+        await expect(page.locator("#place b")).to_have_text("shop")
+        await action_button(page, "remove").click()
+
+        assert_succeeds(await asyncio.to_thread(run_in, write_project(tmp_path, "blog", ["posts"]), lb, "up"))
+        await expect(page.locator("#services")).to_be_visible()
+        await confirm_dialog(page)
+        await expect(page.locator("#outcomes .good")).to_be_in_viewport()
+        assert lb.call("GET", "/lb/services/shop/replicas").json["message"]["desired"] == 0
         await page.goto("about:blank")
 
 

@@ -142,7 +142,12 @@ async def test_data_that_is_new_since_the_plan_brings_the_dialog_back(page, flee
 
     button = page.get_by_role("dialog").locator("button[type=submit]")
     await expect(button).to_have_text("Remove")
-    write_file(fleet, "Server-3", "/uploads/b.jpg")
+
+    async def write_first(route):
+        write_file(fleet, "Server-3", "/uploads/b.jpg")
+        await route.continue_()
+
+    await page.route("**/remove?consent=", write_first, times=1)
     await button.click()
 
     await expect(button).to_have_text("Remove and delete data")

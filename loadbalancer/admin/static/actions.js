@@ -1,6 +1,6 @@
 // Dashboard actions. Each one asks for confirmation, sends one request and shows the outcome.
 
-import { call } from "./api.js";
+import { call, service, toServicePath } from "./api.js";
 import { runDialog } from "./dialog.js";
 import { count, element, time } from "./format.js";
 import { callWith } from "./plan.js";
@@ -10,8 +10,16 @@ const outcomes = document.getElementById("outcomes");
 /** A success is shown for this long. A failure stays until it is dismissed, or until the next action. */
 const SUCCESS_MS = 10000;
 
+let shownService = service;
+
+/** Name the service that the page shows. At `/lb/`, the address does not. */
+export function setShownService(name) {
+  shownService = name;
+}
+
 const amount = { name: "n", label: "How many", type: "number", min: 1, max: 1000, step: 1, value: 1, required: true };
 const names = (hint) => ({ name: "hostnames", label: "Hostnames", hint });
+const pace = (name, label, min, max, step) => ({ name, label, type: "number", min, max, step, placeholder: "The service's setting" });
 
 /** Build the body of an add or remove request. The count is at least the number of hostnames. */
 function toMembershipRequest({ n, hostnames }) {
@@ -20,17 +28,17 @@ function toMembershipRequest({ n, hostnames }) {
 }
 
 /**
- * For each action: what `runDialog` takes, and `done` if the response is no sentence. One whose effect depends on the service has a `request`
- * instead of `send`, and its dialog shows the plan of that.
+ * For each action: what `runDialog` takes, with a `request` instead of `send`, and `done` if the response is no sentence.
+ * The dialog shows the plan of that request, unless `plan` is another one or null.
  */
 const ACTIONS = {
   add: () => ({
     title: "Add replicas",
-    text: "The replicas start in parallel and enter rotation together.",
     confirm: (values) => `Add ${toMembershipRequest(values).n || ""}`.trim(),
     fields: [amount, names("Optional, separated by commas. The rest get generated names.")],
     progress: (values) => `Adding ${count(toMembershipRequest(values).n, "replica")}`,
-    send: (values) => call("POST", "/lb/replicas", toMembershipRequest(values)),
+    plan: null,
+    request: (values) => ["POST", "/lb/replicas", toMembershipRequest(values)],
     done: (members) => `done. The service now has ${members.N} (${members.replicas.join(", ")}).`,
   }),
   remove: (hostname) => ({
@@ -62,7 +70,8 @@ const ACTIONS = {
     text: "The job runs once in the current version. Its schedule does not change.",
     confirm: "Run",
     progress: () => `Starting ${name}`,
-    send: () => call("POST", `/lb/cron/${encodeURIComponent(name)}/run`),
+    plan: null,
+    request: () => ["POST", `/lb/cron/${encodeURIComponent(name)}/run`],
     done: ({ id }) => `started as ${id}`,
   }),
   deploy: ({ hasImage }) => ({
@@ -75,9 +84,9 @@ const ACTIONS = {
       ...(hasImage ? [{ name: "image", label: "Image", hint: "Leave empty to keep the current image." }] : []),
       { name: "command", label: "Command", hint: "Leave empty to keep the current command." },
       { name: "env", label: "Environment", rows: 3, hint: "NAME=VALUE, one per line. NAME alone removes the variable." },
-      { name: "batch", label: "Batch size", type: "number", min: 1, max: 1000, step: 1, value: 1 },
-      { name: "canary", label: "Canary percentage", type: "number", min: 1, max: 100, step: 1, value: 10 },
-      { name: "bake", label: "Bake time in seconds", type: "number", min: 0, max: 86400, step: "any", value: 10 },
+      pace("batch", "Batch size", 1, 1000, 1),
+      pace("canary", "Canary percentage", 1, 100, 1),
+      pace("bake", "Bake time in seconds", 0, 86400, "any"),
     ],
     progress: () => "Deploying",
     request: (values) => ["POST", "/lb/deploy", deployment(values)],
@@ -99,7 +108,8 @@ const ACTIONS = {
     danger: true,
     fields: [{ name: "seconds", label: "Seconds", type: "number", min: 0.1, max: 3600, step: "any", value: 30, required: true }],
     progress: () => "Pausing",
-    send: ({ seconds }) => call("POST", "/lb/pause", { seconds: Number(seconds) }),
+    plan: null,
+    request: ({ seconds }) => ["POST", "/lb/pause", { seconds: Number(seconds) }],
   }),
   resume: ({ isMoved = false } = {}) => ({
     title: "Resume",
@@ -109,20 +119,23 @@ const ACTIONS = {
     confirm: "Resume",
     danger: isMoved,
     progress: () => "Resuming",
-    send: () => call("POST", "/lb/resume"),
+    plan: null,
+    request: () => ["POST", "/lb/resume"],
   }),
   "sign-out": () => ({
     title: "Sign out",
     text: "You will need the admin token to sign in again.",
     confirm: "Sign out",
     progress: () => "Signing out",
-    send: () => call("DELETE", "/lb/session"),
+    plan: null,
+    request: () => ["DELETE", "/lb/session"],
     after: () => location.reload(),
   }),
 };
 
-function deployment({ image = "", command, env, batch, canary, bake }) {
-  const body = { batch: Number(batch), canary: Number(canary), bake: Number(bake) };
+function deployment({ image = "", command, env, ...numbers }) {
+  const body = {};
+  for (const [name, value] of Object.entries(numbers)) if (value !== "") body[name] = Number(value);
   if (image.trim()) body.image = image.trim();
   if (command.trim()) body.command = command.trim();
   const lines = env.split("\n").map((line) => line.trim()).filter(Boolean);
@@ -140,9 +153,15 @@ function deployment({ image = "", command, env, batch, canary, bake }) {
 /** Confirm and run an action, then show its outcome. The subject is what the entry in `ACTIONS` takes. */
 export async function act(name, subject) {
   const action = { done: String, ...ACTIONS[name](subject) };
-  const send = (values, consent) => callWith(action.request(values), `consent=${consent}`);
+  const { request, plan = request } = action;
+
+  // The dialog stays with its service, even if others come or go while it is open.
+  const owner = shownService;
+  const scope = ([method, path, body]) => [method, toServicePath(path, owner), body];
+  const send = (values, consent) => (plan ? callWith(scope(request(values)), `consent=${consent}`) : call(...scope(request(values))));
+
   clearOutcomes();
-  const sent = await runDialog({ plan: action.request, send, ...action });
+  const sent = await runDialog({ ...action, plan: plan && ((values) => scope(plan(values))), send });
   if (sent === null) return;
 
   // The user may have closed the dialog before the response.

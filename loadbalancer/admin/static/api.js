@@ -12,9 +12,9 @@ export class RequestError extends Error {
 /** The name of the displayed service, or an empty string for the default service. */
 export const service = location.pathname.match(/^\/lb\/services\/([^/]+)/)?.[1] ?? "";
 
-/** Scope an admin path to the displayed service. The session is shared by all services. */
-export function toServicePath(path) {
-  return service && path !== "/lb/session" ? path.replace("/lb/", `/lb/services/${service}/`) : path;
+/** Scope an admin path to a service, unless it names one. The session is shared by all services. */
+export function toServicePath(path, name = service) {
+  return name ? path.replace(/^\/lb\/(?!services\/|session$)/, `/lb/services/${name}/`) : path;
 }
 
 /** How often a request without a response is retried, and the delay before each retry. */

@@ -33,7 +33,9 @@ export function showDeployments({ deployments, versions }, latest) {
 
 /** A version that changes only settings keeps the commit of the one before, whose subject would not describe it. */
 export function hasNewCommit(record, deployments) {
-  if (record.cause === "manual" || !record.changes.length) return true;
+  // A user's rollback has the same cause as a deployment that a user has cancelled.
+  const isRestored = record.cause === "manual" && !["rolling-back", "rolled-back"].includes(record.state);
+  if (isRestored || !record.changes.length) return true;
 
   const previous = deployments.find(({ id, state }) => id < record.id && state === "done");
   return record.commit !== previous?.commit;

@@ -1,11 +1,23 @@
 // The one way to run a dialog. It stays open until the server has accepted its input, and shows a refusal in place.
 
+import { sleep } from "./api.js";
 import { element, setText } from "./format.js";
-import { fetchPlan } from "./plan.js";
+import { fetchPlan, isSamePlan } from "./plan.js";
 import { withCode } from "./problem.js";
 
 /** Each dialog is an element of its own, so that the sign-in can open above another one and leave its input alone. */
 let dialogCount = 0;
+
+/** The pause after a refresh. If the plan has changed, it disables the button, as a click may be under way for the old one. */
+const REFRESH_PAUSE_MS = 1000;
+
+/** The function of each open dialog that fetches its plan again. */
+const refreshers = new Set();
+
+/** Bring the plans of the open dialogs up to date after an event in the service. */
+export function refreshPlans() {
+  for (const refresh of refreshers) refresh();
+}
 
 /**
  * Show a dialog until its request has succeeded, or the user closes it.
@@ -39,6 +51,9 @@ export async function runDialog({ title, text, confirm, progress, send, danger, 
   let sent = null;
   let planKey;
   let verdict = {};
+  let fetchCount = 0;
+  let isRefreshing = false;
+  let isRefreshDue = false;
 
   function render() {
     const label = typeof confirm === "function" ? confirm(getValues()) : confirm;
@@ -52,26 +67,72 @@ export async function runDialog({ title, text, confirm, progress, send, danger, 
     for (const { name } of fields) form.elements[name].readOnly = sent !== null;
   }
 
-  async function update({ isPlanOutdated = false } = {}) {
-    const request = form.checkValidity() ? plan?.(getValues()) : undefined;
-    const key = JSON.stringify(request);
-    if (key !== planKey || isPlanOutdated) {
-      planKey = key;
-      verdict = null;
-      render();
-      const arrived = request ? await fetchPlan(request) : { children: [] };
-      if (key !== planKey) return; // The user has edited a field meanwhile.
+  const getPlanRequest = () => (form.checkValidity() ? plan?.(getValues()) : undefined);
 
-      verdict = arrived;
-      forecast.replaceChildren(...withCode(verdict.forecast ?? ""));
-      notes.replaceChildren(...verdict.children);
-      if (isPlanOutdated) notes.scrollIntoView({ block: "nearest" });
-    }
-    render();
+  /** Fetch and show the plan. Return null if a later fetch has begun meanwhile. */
+  async function loadPlan() {
+    const id = ++fetchCount;
+    const request = getPlanRequest();
+    const arrived = request ? await fetchPlan(request) : { children: [] };
+    if (id !== fetchCount) return null;
+
+    announce(forecast, withCode(arrived.forecast ?? ""));
+    announce(notes, arrived.children);
+    return arrived;
   }
 
-  async function submit() {
-    const values = getValues();
+  /** Disable the button until the plan of the present input is shown. Return that plan, as `loadPlan` does. */
+  async function update() {
+    planKey = JSON.stringify(getPlanRequest());
+    verdict = null;
+    isRefreshDue = false;
+    render();
+
+    const arrived = await loadPlan();
+    if (arrived) verdict = arrived;
+    render();
+    if (arrived && isRefreshDue) setTimeout(refresh); // A confirmed request goes first.
+    return arrived;
+  }
+
+  /** Follow the service, with one fetch at a time. A failed plan waits for a click, because it may need a sign-in. */
+  async function refresh() {
+    isRefreshDue = true;
+    if (!plan || !dialog.open || isRefreshing || sent || !verdict || verdict.retry) return;
+
+    [isRefreshing, isRefreshDue] = [true, false];
+    const arrived = await loadPlan();
+    const [id, focused] = [fetchCount, document.activeElement];
+    if (arrived) verdict = isSamePlan(arrived, verdict) ? arrived : null;
+    render();
+
+    await sleep(REFRESH_PAUSE_MS);
+    if (arrived && id === fetchCount) verdict = arrived;
+    render();
+    if (focused === confirmButton && document.activeElement === document.body) focused.focus({ preventScroll: true });
+
+    isRefreshing = false;
+    if (isRefreshDue) refresh();
+  }
+
+  function refuse(message) {
+    refusal.append(...withCode(message));
+    buttons.scrollIntoView({ block: "nearest" });
+  }
+
+  /** Fetch the plan again. Return whether the button may act, which it does only on the plan that the user has seen. */
+  async function confirmPlan() {
+    const seen = verdict;
+    const arrived = await update();
+    if (!arrived || !dialog.open) return false;
+    if (!seen.retry && isSamePlan(arrived, seen)) return true;
+
+    if (!seen.retry && !arrived.retry) refuse("Nothing was done, because the plan has changed. Read it, and confirm again.");
+    notes.scrollIntoView({ block: "nearest" });
+    return false;
+  }
+
+  async function submit(values) {
     sent = { values, response: send(values, verdict.consent ?? "") };
     render();
     try {
@@ -80,23 +141,28 @@ export async function runDialog({ title, text, confirm, progress, send, danger, 
       dialog.close();
     } catch (error) {
       sent = null;
-      if (error.code === "confirmation_required") return update({ isPlanOutdated: true }); // It has a new cost.
+      if (error.code === "confirmation_required") {
+        await update(); // It has a new cost.
+        return notes.scrollIntoView({ block: "nearest" });
+      }
 
       render();
-      refusal.append(...withCode(error.message));
-      buttons.scrollIntoView({ block: "nearest" });
+      refuse(error.message);
+      if (isRefreshDue) refresh();
     }
   }
 
   form.addEventListener("input", () => {
     refusal.replaceChildren();
-    update();
+    if (JSON.stringify(getPlanRequest()) === planKey) render();
+    else update();
   });
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
     refusal.replaceChildren();
     const focused = document.activeElement;
-    await (verdict.retry ? update({ isPlanOutdated: true }) : submit());
+    const values = getValues();
+    if (!plan || (await confirmPlan())) await submit(values);
     if (dialog.open) focused.focus({ preventScroll: true }); // A disabled button loses the focus.
   });
 
@@ -110,7 +176,9 @@ export async function runDialog({ title, text, confirm, progress, send, danger, 
 
   const region = document.activeElement.closest("[tabindex]");
   document.body.append(dialog);
-  update();
+  refreshers.add(refresh);
+  if (plan) update();
+  else render();
 
   // A browser that does not know `closedby` closes even a mandatory dialog.
   do {
@@ -118,11 +186,18 @@ export async function runDialog({ title, text, confirm, progress, send, danger, 
     selectValue(document.activeElement);
     await new Promise((resolve) => (dialog.onclose = resolve));
   } while (mandatory);
+  refreshers.delete(refresh);
   dialog.remove();
 
   // The browser returns the focus to the button that opened the dialog, unless the action has removed that.
   if (document.activeElement === document.body) region?.focus({ preventScroll: true });
   return sent;
+}
+
+/** Fill a live region unless it has this text already, which a screen reader would read again. */
+function announce(region, children) {
+  const content = element("div", {}, ...children);
+  if (content.textContent !== region.textContent) region.replaceChildren(...content.childNodes);
 }
 
 /** Select a field's initial value, so that typing replaces it. */

@@ -1,10 +1,10 @@
 // The dashboard's entry point. It handles events, updates the state, and renders at most once per frame.
 
-import { act, clearOutcomes } from "./actions.js";
+import { act, clearOutcomes, setShownService } from "./actions.js";
 import { call, onSignIn, RequestError, session } from "./api.js";
 import { Chart, redrawAll, spanIntervals } from "./charts.js";
 import { Deployment, isInProgress } from "./deployment.js";
-import { runDialog } from "./dialog.js";
+import { refreshPlans, runDialog } from "./dialog.js";
 import { addFailures, resetFailures, showResponses, showHttpVersions } from "./failures.js";
 import { element, milliseconds, number, toSentence, setText, time } from "./format.js";
 import * as journal from "./journal.js";
@@ -217,6 +217,7 @@ async function refreshUsage() {
 
 function handleEvent(event, id) {
   journal.add(event, id);
+  refreshPlans();
   if (event.event === "deployment") {
     deployment.refresh(0);
     ring.refresh(); // The policy may have changed.
@@ -294,6 +295,7 @@ const handlers = {
     if (runId !== id) resetFailures();
     runId = id;
     state.setFleet(fleet);
+    refreshPlans();
     ring.refresh(0);
     deployment.refresh(0);
     scaling.refresh();
@@ -355,6 +357,7 @@ button("sign-out").hidden = !first.required && !first.signed_in;
 follow(handlers);
 await playground.refresh(); // The page would jump if the playground appeared after the other panels.
 showServices(() => playground.getStatusPath(), (current, lastMinute, hasProblems) => {
+  setShownService(current.service);
   if (current.service === "default") playground.refresh();
   // No event announces that a replica has become stuck, unhealthy or avoided, or that this has ended.
   const isAnyMarked = [...state.replicas.values()].some((row) => row.condition || row.avoided);

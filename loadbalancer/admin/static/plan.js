@@ -30,6 +30,15 @@ export function callWith([method, path, body], parameter) {
 }
 
 /**
+ * Return whether two plans have the same effects and costs. Their notes may differ, as a running program writes files.
+ * @param {Verdict} one
+ * @param {Verdict} other
+ */
+export function isSamePlan(one, other) {
+  return one.forecast === other.forecast && one.consent === other.consent;
+}
+
+/**
  * Make the dry run of `request`, and return what the dialog shows for it. After a failure, `retry` labels its button.
  * @param {Request} request
  * @returns {Promise<Verdict & {children: (Node | string)[]}>}
