@@ -471,6 +471,21 @@ async def test_student_types_a_solution_to_the_first_exercise(simulator: Page) -
     await expect(simulator.locator("#ladder .done")).to_contain_text("copies")
 
 
+async def test_note_and_trials_belong_to_the_code_that_was_checked(simulator):
+    await check_solution(simulator, "copies", mutated_solution("copies", WAIT_ALL, "pass"))
+    note, trials = simulator.locator("#note"), simulator.locator("#covered summary")
+    await expect(note).to_contain_class("wrong")
+
+    await type_at_end(simulator, "x")
+    await expect(note).not_to_contain_class("wrong")
+    await expect(note).to_contain_text(in_order("Before your change", "n2", "send"))
+    await expect(trials).to_contain_text("before your change")
+
+    await press_keys(simulator, "Backspace")
+    await expect(note).to_contain_class("wrong")
+    await expect(trials).to_have_text("What was tried")
+
+
 async def test_edit_during_a_check_ends_it_without_a_grade(simulator):
     await choose_exercise(simulator, "copies")
     await paste_code(simulator, correct_solution("copies"))

@@ -32,6 +32,9 @@ const LEAP = 20;
 /** Pixels that stay free below the world for its legend. */
 const LEGEND_HEIGHT = 34;
 
+/** Marks a result of earlier code or options. */
+const OUTDATED = "Before your change: ";
+
 /** The layout has a single column. `page.css` has the same width. */
 const narrowWindow = matchMedia("(max-width: 999px)");
 
@@ -52,6 +55,7 @@ const page = {
   changed: false, // whether the tables and lists are out of date
   found: null, // the options of a run that a search has found
   result: null, // what a search says while no run is shown
+  note: { text: null, wrong: false, isAboutRun: false }, // the arguments of the latest `note`
   scene: null, // the scene of a story that the run follows, until the user takes over
   drafts: null, // the code of the playground or of the chosen exercise
 };
@@ -152,6 +156,7 @@ const exerciseOption = () => (ladder.chosen ? ["--exercise", ladder.chosen.name]
 const options = () => [...readOptions(), ...exerciseOption()];
 const opening = () => ({ code: editor.text, name: page.drafts.builtin?.name ?? OWN, options: options() });
 const present = () => JSON.stringify(opening());
+const isEdited = () => page.opened !== present();
 
 /** Return the drafts of an exercise, or of the playground. An exercise without code of its own continues the one before it. */
 function openDrafts(exercise) {
@@ -191,12 +196,13 @@ function switchDraft(change) {
 
 /** Withdraw or mark whatever belongs to the earlier code or options. */
 function followEdit() {
-  if (page.state === "busy" && page.opened !== present()) {
+  if (page.state === "busy" && isEdited()) {
     stop();
     note("The simulator has stopped, because you have changed the code or the options.");
   }
 
   byId("shared").hidden = true;
+  showNote();
   ladder.mark();
   nameRun();
   redraw();
@@ -265,7 +271,7 @@ async function takeLink() {
 
   const text = code ?? algorithms.find((each) => each.name === name)?.code;
   if (!Array.isArray(words) || typeof text !== "string") {
-    note("The link contains no code that this page can read. Check that it was copied whole.", true);
+    note("The link contains no code that this page can read. Check that it was copied whole.", true, false);
     return;
   }
 
@@ -597,10 +603,17 @@ function nameRun() {
   byId("run").textContent = { pause: "Pause", resume: "Resume", run: "Run" }[action];
 }
 
-function note(text, wrong = false) {
+function note(text, wrong = false, isAboutRun = wrong) {
+  page.note = { text, wrong, isAboutRun };
+  showNote();
+}
+
+function showNote() {
+  const { text, wrong, isAboutRun } = page.note;
+  const isOutdated = isAboutRun && isEdited();
   byId("note").hidden = !text;
-  byId("note").replaceChildren(prose("span", text ?? ""));
-  byId("note").classList.toggle("wrong", wrong);
+  byId("note").replaceChildren(isOutdated ? OUTDATED : "", prose("span", text ?? ""));
+  byId("note").classList.toggle("wrong", wrong && !isOutdated);
 }
 
 /** Add printed lines, and scroll to them unless the user is reading earlier ones. */
@@ -619,7 +632,8 @@ function showVerdict() {
   let mark = { holds: "✓ ", violated: "✗ ", open: "" }[kind];
 
   // The sentence stays, because a student needs it to fix the code.
-  if (verdict && page.opened !== present()) [kind, mark] = ["open", "Before your change: "];
+  if (verdict && isEdited()) [kind, mark] = ["open", OUTDATED];
+  if (!byId("covered").hidden) byId("covered-title").textContent = `What was tried${isEdited() ? " before your change" : ""}`;
 
   const text = mark + (verdict?.sentence ?? "Nothing has run yet.");
   if (byId("verdict").textContent === text) return;
