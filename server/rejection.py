@@ -30,9 +30,17 @@ def validate_text(subject: str, text: str, max_length: int) -> None:
     if len(text) > max_length:
         raise RequestRejectedError(400, f"{subject} has at most {max_length} characters")
 
+    try:
+        refuse_control_characters(text)
+    except ValueError as error:
+        raise RequestRejectedError(400, f"{subject} {error}") from None
+
+
+def refuse_control_characters(text: str) -> None:
+    """Raise a `ValueError` that names the first control character in a user's text, if it has one."""
     if match := _CONTROL_CHARACTER.search(text):
         name = f"U+{ord(match[0]):04X} {unicodedata.name(match[0], '')}".strip()
-        raise RequestRejectedError(400, f"{subject} must not contain the control character {name}")
+        raise ValueError(f"must not contain the control character {name}")
 
 
 def describe_http_error(error: HTTPException) -> str:

@@ -1,6 +1,6 @@
 // The page of `bookings`: offers, a customer's bookings, the caches and the database, and a race for the last seats.
 
-import { badge, coalesce, countOf, formatNumber, listResponse, notify, notifyOfFailure, poll, replicaName, showSource } from "/page.js";
+import { badge, coalesce, countOf, formatNumber, isolate, listResponse, notify, notifyOfFailure, poll, replicaName, showSource } from "/page.js";
 import { pathOf, randomId, request } from "/page/api.js";
 import { collectReports, expectNode } from "/page/cache_reports.js";
 import { cacheView } from "/page/caches.js";
@@ -33,6 +33,9 @@ let bookings = { rows: [], isComplete: true };
 /** The response that each customer of the latest race has got, or null while it is under way. */
 let racers = [];
 
+/** The id of the offer of the latest race. The user may have selected another since. */
+let racedOffer;
+
 /** The ids of the bookings that the winners of the races hold. */
 const racerHolds = new Set(load("bookings-racers")?.match(/\S+/g));
 const saveRacerHolds = () => save("bookings-racers", [...racerHolds].join(" "));
@@ -56,7 +59,7 @@ function noteNode({ replica }) {
 
 /** The service calls an offer by its id, which the page shows nowhere. */
 function withTitle(response, offer) {
-  return offer && response.status === 409 ? { ...response, reason: `${getTitle(offer)} is sold out` } : response;
+  return offer && response.status === 409 ? { ...response, reason: `${isolate(getTitle(offer))} is sold out` } : response;
 }
 
 /** Send a request that the user has asked for, and show what has become of it. */
@@ -135,7 +138,7 @@ function actionButton(text, key, action, { disabled = false, ...attributes } = {
   return button(text, () => runOnce(key, action), { disabled: disabled || running.has(key), ...attributes });
 }
 
-const putOffer = (id, offer) => send(`Add ${offer.title}`, "PUT", pathOf("offers", id), offer);
+const putOffer = (id, offer) => send(`Add ${isolate(offer.title)}`, "PUT", pathOf("offers", id), offer);
 
 async function addSampleOffers() {
   for (const [id, offer] of Object.entries(SAMPLE_OFFERS)) await putOffer(id, offer);
@@ -154,7 +157,7 @@ async function holdSeat({ id, title }) {
   if (!byId("customer").reportValidity()) return;
 
   const customer = { name: byId("name").value, email: byId("email").value };
-  const { ok, message } = await send(`Hold a seat: ${title}`, "POST", "/bookings", { offer: id, seats: 1, customer });
+  const { ok, message } = await send(`Hold a seat: ${isolate(title)}`, "POST", "/bookings", { offer: id, seats: 1, customer });
   if (!ok) return;
 
   watchedId = message.id;
@@ -163,18 +166,19 @@ async function holdSeat({ id, title }) {
 
 async function lookUp({ id, offer }) {
   watchedId = id;
-  await send(`Look up: ${getTitle(offer)}`, "GET", pathOf("bookings", id));
+  await send(`Look up: ${isolate(getTitle(offer))}`, "GET", pathOf("bookings", id));
   await refreshCaches();
 }
 
 async function changeBooking({ id, offer }, verb, method, path) {
   watchedId = id;
-  await send(`${verb}: ${getTitle(offer)}`, method, path);
+  await send(`${verb}: ${isolate(getTitle(offer))}`, method, path);
   setTimeout(refreshCaches, INVALIDATION_MS);
 }
 
 async function race() {
   const offer = byId("race-offer").value;
+  racedOffer = offer;
   racers = Array(RACERS).fill(null);
   showRace();
 
@@ -290,7 +294,7 @@ function describeRace() {
   const failures = RACERS - count(201) - count(409);
   const names = new Set(racers.map(({ replica }) => replica).filter(Boolean));
 
-  const outcome = `${countOf(count(201), "customer")} got a seat, and ${count(409)} found it sold out. ${countOf(names.size, "node")} responded.`;
+  const outcome = `${countOf(count(201), "customer")} got a seat on ${isolate(getTitle(racedOffer))}, and ${count(409)} found it sold out. ${countOf(names.size, "node")} responded.`;
   return failures ? `${outcome} ${countOf(failures, "request")} failed.` : outcome;
 }
 

@@ -18,7 +18,7 @@ from pydantic import (
     model_validator,
 )
 
-from server.rejection import RequestRejectedError
+from server.rejection import RequestRejectedError, refuse_control_characters
 
 M = TypeVar("M", bound=BaseModel)
 
@@ -44,15 +44,23 @@ MAX_EMAIL_LENGTH = 200
 
 
 def _validate_email(value: str) -> str:
+    refuse_control_characters(value)
+
     lower = value.lower()  # Lowercasing can add characters: İ becomes two.
-    if re.fullmatch(r"[^@\s\x00]+@[^@\s\x00]+", lower) and len(lower) <= MAX_EMAIL_LENGTH:
+    if re.fullmatch(r"[^@\s]+@[^@\s]+", lower) and len(lower) <= MAX_EMAIL_LENGTH:
         return lower
     raise ValueError("must be an e-mail address")
 
 
-def _validate_text(value: str) -> str:
-    if "\x00" in value or not value.strip():
-        raise ValueError("must not be blank or contain NUL")
+def _validate_line(value: str) -> str:
+    if not value.strip():
+        raise ValueError("must not be blank")
+    refuse_control_characters(value)
+    return value
+
+
+def _validate_lines(value: str) -> str:
+    _validate_line(re.sub(r"\r?\n|\t", " ", value))
     return value
 
 
@@ -79,8 +87,8 @@ def _parse_date(value: Any) -> date:
 
 
 IsoDate = Annotated[date, BeforeValidator(_parse_date)]
-ShortText = Annotated[str, Field(max_length=200), AfterValidator(_validate_text)]
-LongText = Annotated[str, Field(max_length=2000), AfterValidator(_validate_text)]
+ShortText = Annotated[str, Field(max_length=200), AfterValidator(_validate_line)]
+LongText = Annotated[str, Field(max_length=2000), AfterValidator(_validate_lines)]
 PaymentStatus = Literal["pending", "paid", "failed", "refunded"]
 
 

@@ -1,6 +1,6 @@
 // The page of `likes`: the counter of one topic, and the most liked topics. The URL's fragment names the topic.
 
-import { coalesce, countOf, formatNumber, notify } from "/page.js";
+import { coalesce, countOf, formatNumber, isolate, notify } from "/page.js";
 import { fitsInPath, pathOf } from "/page/api.js";
 import { byId, element, render } from "/page/dom.js";
 import { read, update, watchReplicas } from "/page/replicas.js";
@@ -37,7 +37,7 @@ const reload = coalesce(async () => {
   if (loaded.size === list.message.count) {
     for (const topic of [chosen, ...SUGGESTED_TOPICS]) loaded.set(topic, loaded.get(topic) ?? 0);
   } else if (!loaded.has(chosen)) {
-    const { ok, message } = await read(`Count the likes of ${chosen}`, pathOf("likes", chosen));
+    const { ok, message } = await read(`Count the likes of ${isolate(chosen)}`, pathOf("likes", chosen));
     if (ok) loaded.set(chosen, message.likes);
   }
 
@@ -48,7 +48,7 @@ const reload = coalesce(async () => {
 
 /** Add a like with POST, or take one back with DELETE. Return whether the service has acknowledged it. */
 async function change(method, topic) {
-  const description = method === "POST" ? `Like ${topic}` : `Take back a like of ${topic}`;
+  const description = method === "POST" ? `Like ${isolate(topic)}` : `Take back a like of ${isolate(topic)}`;
   const { ok, message } = await update(description, method, pathOf("likes", topic));
 
   if (ok) {
@@ -114,7 +114,7 @@ addEventListener("hashchange", () => {
 showTopics();
 watchReplicas(reload, () => ({
   query: { topic: getTopic() },
-  caption: `Likes of ${getTopic()}`,
+  caption: `Likes of ${isolate(getTopic())}`,
   formatValue: (likes) => countOf(likes, "like"),
-  formatUpdate: ({ topic, change }) => `${change > 0 ? "+1" : "−1"} for ${topic}`,
+  formatUpdate: ({ topic, change }) => `${change > 0 ? "+1" : "−1"} for ${isolate(topic)}`,
 }));

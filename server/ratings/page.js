@@ -1,6 +1,6 @@
 // The page of `ratings`: a list of films to search and to rate.
 
-import { badge, coalesce, countOf, formatNumber, notify } from "/page.js";
+import { badge, coalesce, countOf, formatNumber, isolate, notify } from "/page.js";
 import { fitsInPath, pathOf } from "/page/api.js";
 import { button, byId, element, render } from "/page/dom.js";
 import { read, update, watchReplicas } from "/page/replicas.js";
@@ -75,8 +75,8 @@ async function rate(film, rating) {
 
   const path = pathOf("ratings", user, film.movie);
   function send() {
-    if (rating === null) return update(`Remove your rating of ${getTitle(film)}`, "DELETE", path, { attempts: UPDATE_ATTEMPTS });
-    return update(`Give ${getTitle(film)} ${countOf(rating, "star")}`, "PUT", path, { body: { rating }, attempts: UPDATE_ATTEMPTS });
+    if (rating === null) return update(`Remove your rating of ${isolate(getTitle(film))}`, "DELETE", path, { attempts: UPDATE_ATTEMPTS });
+    return update(`Give ${isolate(getTitle(film))} ${countOf(rating, "star")}`, "PUT", path, { body: { rating }, attempts: UPDATE_ATTEMPTS });
   }
 
   // The updates of one film go out in turn, so that the last click wins.
@@ -178,8 +178,8 @@ byId("user").oninput = () => {
 
 watchReplicas(reload, () => ({
   query: { user: getUser(), movie: watched?.movie ?? "" },
-  caption: watched ? `Your rating of ${getTitle(watched)}` : "Your rating",
+  caption: watched ? `Your rating of ${isolate(getTitle(watched))}` : "Your rating",
   formatValue: (rating) => (rating === null ? "not rated" : countOf(rating, "star")),
   formatUpdate: ({ user, rating, ...film }) =>
-    rating === null ? `${user} removes the rating of ${getTitle(film)}` : `${user} gives ${getTitle(film)} ${countOf(rating, "star")}`,
+    rating === null ? `${isolate(user)} removes the rating of ${isolate(getTitle(film))}` : `${isolate(user)} gives ${isolate(getTitle(film))} ${countOf(rating, "star")}`,
 }));

@@ -13,6 +13,9 @@ export const formatNumber = (number) => number.toLocaleString("en");
 
 export const countOf = (number, noun) => `${formatNumber(number)} ${noun}${number === 1 ? "" : "s"}`;
 
+/** Wrap a user's text for a sentence, so that right-to-left letters do not reorder the words and numbers around it. */
+export const isolate = (text) => `\u2068${text}\u2069`;
+
 export const badge = (level, text) => element("span", { class: "badge", "data-level": level }, text);
 
 /** The number of each replica by its name, as far as the service tells it. */

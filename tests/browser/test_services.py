@@ -73,6 +73,11 @@ async def type_into(page, selector, text):
     await page.keyboard.type(text)
 
 
+def isolate(text):
+    """Return a user's text as a sentence has it: between the marks that keep its direction to itself."""
+    return f"\u2068{text}\u2069"
+
+
 def button(parent, label):
     return parent.get_by_role("button", name=label, exact=True)
 
@@ -207,6 +212,7 @@ async def test_likes_accepts_any_script_and_names_a_control_character(likes, pag
         await expect(page.locator("#count")).to_have_text("0")
         await button(page, "Like").click()
         await expect(page.locator("#count")).to_have_text("1")
+        await expect(page.locator("#requests")).to_contain_text(f"Like {isolate(topic)}")
 
     for topic, name in (("a\x1b[2J", "U+001B"), ("a\u202eb", "U+202E RIGHT-TO-LEFT OVERRIDE")):
         response = likes.call("POST", f"/likes/{quote(topic)}")
@@ -225,6 +231,7 @@ async def test_ratings_accepts_any_script_and_shows_none_without_a_name(ratings,
         film = page.locator(f'[data-key="{text}"]')
         await button(film, "4 stars").click()
         await expect(film.locator(".average b")).to_have_text("4.0")
+        await expect(page.locator("#requests")).to_contain_text(f"Give {isolate(text)} 4 stars")
 
     await page.locator("#search").fill("")
     await button(page, "Your ratings").click()
@@ -245,8 +252,23 @@ async def test_loser_of_the_last_seat_gets_the_title(bookings, page):
     await page.route("**/bookings", let_a_rival_win)
     await open_page(page, bookings)
     await button(page, "Hold a seat").click()
-    await expect(page.locator("#notice")).to_contain_text(f"{title} is sold out")
+    await expect(page.locator("#notice")).to_contain_text(f"{isolate(title)} is sold out")
     await expect(page.locator("main")).not_to_contain_text("web-1")
+
+
+async def test_stored_title_with_a_control_character_can_be_raced_for(bookings, page, tmp_path):
+    title = "Paris \u202eabc"
+    for offer in ("a", "b"):
+        assert (
+            bookings.call("PUT", f"/offers/{offer}", {"title": "t", "capacity": 1, "price": 5}).status == 201
+        )
+    with closing(sqlite3.connect(tmp_path / "bookings.sqlite3", timeout=WAIT_TIMEOUT)) as database, database:
+        database.execute("UPDATE offers SET title = ? WHERE id = 'a'", [title])
+
+    await open_page(page, bookings)
+    await button(page, "Race 20 customers").click()
+    await page.locator("#race-offer").select_option("b")
+    await expect(page.locator("#race-result")).to_contain_text(f"1 customer got a seat on {isolate(title)}")
 
 
 async def test_offline_replica_is_invisible_to_clients(likes, page):
