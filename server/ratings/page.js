@@ -117,7 +117,7 @@ function starButtons(film) {
     "div",
     { class: "rating", role: "group", "aria-label": `Your rating of ${getTitle(film)}: ${rating ?? "none"}`, "aria-busy": saving.has(film.movie) },
     element("span", { class: "stars" }, stars),
-    hasHalf ? smallButton("+½", "Half a star more", rating + 0.5) : smallButton("−½", "Half a star less", rating - 0.5),
+    hasHalf ? smallButton("+½", "Half a star more, +½", rating + 0.5) : smallButton("−½", "Half a star less, −½", rating - 0.5),
     smallButton("×", "Remove your rating", null),
   );
 }

@@ -126,7 +126,7 @@ async def test_rate_films(ratings, page, name):
     await type_into(page, "#user", name)
     film = page.locator('[data-key="Face/Off"]')
 
-    for label, rating in (("4 stars", "4"), ("Half a star less", "3.5"), ("Half a star more", "4")):
+    for label, rating in (("4 stars", "4"), ("Half a star less, −½", "3.5"), ("Half a star more, +½", "4")):
         await double_click_slowly(button(film, label), expect(film).to_have_attribute("data-rating", rating))
         await expect(film.locator(".average b")).to_have_text(f"{float(rating):.1f}")
 
@@ -510,7 +510,7 @@ async def test_book_seats_and_race(bookings, page, name, tmp_path):
     await button(offers.last, "Hold a seat").dblclick()
     await expect(button(offers.last, "Sold out")).to_be_disabled()
     with closing(
-        sqlite3.connect(tmp_path / "bookings.sqlite3", WAIT_TIMEOUT, isolation_level=None)
+        sqlite3.connect(tmp_path / "bookings.sqlite3", timeout=WAIT_TIMEOUT, isolation_level=None)
     ) as database:
         database.execute("UPDATE bookings SET expires_at = booked_at WHERE state = 'held'")
     await expect(newest).to_have_attribute("data-state", "expired")
