@@ -102,8 +102,9 @@ export function drawUsers({ users, arcs, slots }, moved, movedAt, followed) {
     const [dx, dy] = point([0, 0], 1, turn);
     const label = nameTag([x + dx * (19 + 4 * name.length), y + dy * 21], name, name === followed);
 
-    const control = { role: "button", tabindex: 0, "aria-pressed": name === followed, "aria-label": `${name} belongs to replica ${owner}` };
-    svg.append(shape("g", { "data-key": name, "data-owner": owner, ...control }, group, ...label));
+    // The label contains the visible words in their order, so that speech input finds the button.
+    const control = { role: "button", tabindex: 0, "aria-pressed": name === followed, "aria-label": `Replica ${owner}: ${name}` };
+    svg.append(shape("g", { "data-key": name, "data-owner": owner, ...control }, group, " ", ...label));
   }
 
   const [cx, cy] = point(centre, (outer + inner) / 2, turns[sorted.findIndex(({ name }) => name === followed)]);
