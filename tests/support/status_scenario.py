@@ -12,7 +12,7 @@ heartbeat-timeout = {HEARTBEAT_TIMEOUT}
 replicas = 2
 
 [service.blog]
-command = {json.dumps(f"{PYTHON} -S -c 'import nosuch'")}
+command = {json.dumps(f"{PYTHON} -c 'import nosuch'")}
 host = "blog.example"
 replicas = 1
 """
