@@ -14,6 +14,7 @@ from loadbalancer.cli.project.detection import guess_service
 from loadbalancer.cli.project.file import read_services
 from loadbalancer.cli.project.guess import Guess
 from loadbalancer.cli.project.lookup import read_project
+from loadbalancer.config.commands import add_shells
 from loadbalancer.config.loader.project_tables import list_option_errors
 from loadbalancer.config.loader.value_notices import check_values
 from loadbalancer.config.options.service_options import ServiceOptions
@@ -53,7 +54,7 @@ def read_valid_table() -> dict[str, Any]:
 
     options = {name: value for name, value in service.options.items() if name in ServiceOptions.model_fields}
     assert not list(check_values(ServiceOptions.model_validate(options), options, str))
-    assert not ServiceSettings("shop", Settings.model_validate(options)).list_unsafe_settings()
+    assert not ServiceSettings("shop", add_shells(Settings.model_validate(options))).list_unsafe_settings()
 
     table: dict[str, Any] = tomllib.loads(Path("lb.toml").read_text())["service"]["shop"]
     return table
