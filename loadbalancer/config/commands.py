@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 from pydantic import BaseModel
 
 from loadbalancer.config.options.middleware import to_key
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import GLOBAL_OPTIONS, Settings
 from loadbalancer.config.values.shell import add_shell, needs_shell
 from loadbalancer.config.values.shell_syntax import has_several_lines, join_lines
@@ -49,9 +50,24 @@ def check_commands(settings: Settings) -> Iterator[tuple[str, str]]:
         except ValueError as error:
             yield _format_key(path), str(error)
         else:
-            # Only a stored command can still have them, because a shell gets its lines in quotes.
-            if has_several_lines(join_lines(command)):
+            if _has_joined_lines(command):
                 yield _format_key(path), _JOINED_LINES_PROBLEM
+
+
+def restore_joined_lines(settings: Settings, spec: ServiceSpec) -> Settings:
+    """Return `settings` with each command of `spec` whose lines run as one, as after a rollback."""
+    stored: dict[_Path, str] = {("command",): spec.command, ("release_command",): spec.release_command}
+    stored |= {("cron", job.name, "command"): job.command for job in spec.cron if job.name in settings.cron}
+    for process in spec.processes:
+        if process.name in settings.process:
+            stored["process", process.name, "command"] = process.command
+
+    return _replace(settings, {path: text for path, text in stored.items() if _has_joined_lines(text)})
+
+
+def _has_joined_lines(command: str) -> bool:
+    # This holds only for a stored command, because a shell gets its lines in quotes.
+    return has_several_lines(join_lines(command))
 
 
 def _format_key(path: _Path) -> str:

@@ -9,6 +9,7 @@ from loadbalancer.api.commands import Command
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.config.commands import restore_joined_lines
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import ConfigWarning, ServiceSettings, is_stray_default
 from loadbalancer.errors import BadRequestError
@@ -97,7 +98,7 @@ def _with_version(service: ServiceSettings, version: ServiceVersion) -> ServiceS
         "label": tuple(map("=".join, spec.labels)),
         "env": tuple(f"{name}={value}" for name, value in spec.env if name in configured),
     }
-    return replace(service, settings=service.settings.model_copy(update=options))
+    return replace(service, settings=restore_joined_lines(service.settings.model_copy(update=options), spec))
 
 
 def _is_stray(service: ServiceSettings, entries: Iterable[ServiceEntry]) -> bool:

@@ -106,6 +106,10 @@ async def test_status_names_a_stored_command_whose_lines_run_as_one(world, monke
     await world.settle()
     assert not await is_named()
 
+    await world.call("DELETE", "/shop/deploy?version=1")
+    await world.settle()
+    assert await is_named()
+
 
 async def test_apply_gives_a_stored_command_its_shell_for_good(world, monkeypatch):
     await start_earlier_release(world, monkeypatch, service_table("shop", command=COMMAND))
