@@ -9,7 +9,7 @@ from itertools import chain, count
 from pathlib import PurePath
 from typing import NamedTuple
 
-from loadbalancer.api.commands import Command
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.consent import Cost
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.findings import Finding, Kind
@@ -283,14 +283,15 @@ def _advise_on_move(service: str, files: Sequence[WrittenFile], key: str, deploy
     script = " && ".join(format_move(directory, patterns, "data") for directory, patterns in names.items())
     places = ", ".join(f"{directory / 'data'}/" for directory in names)
 
-    # Maintenance mode keeps visitors from writing to the old place meanwhile.
+    # Maintenance mode keeps visitors from writing to the old place meanwhile. It must outlast a failed
+    # deployment, because the old version then runs in a new container, which has nothing there.
     return Remedy(
         f"a volume cannot keep a file that lies among the code, so change the program to use {places}, set "
-        f"`{key}` (a rollback returns to the old place), and run",
+        f"`{key}` (the old version finds nothing in the old place, so if the deployment fails, repeat it "
+        "with --yes before you resume), and run",
         Command("pause", ["--maintenance"], service),
         Command("exec", ["--", "sh", "-c", script], service),
-        deploy,
-        Command("resume", service=service),
+        Message(deploy, " && ", Command("resume", service=service)),
     )
 
 
