@@ -245,6 +245,10 @@ def _advise_on_keeping(service: str, files: Sequence[WrittenFile], settings: Dat
         return f"to keep it, copy it out with `docker cp`, {steps}, and copy it back after the deployment"
 
     if among_code:
+        # After a failed attempt, the volume for the new place exists, and another one would start empty.
+        mounted = {PurePath(mount.target) for mount in map(parse_mount, settings.volumes) if mount.source}
+        if mounted.issuperset(outermost):
+            key = f"volume = {json.dumps([*settings.volumes], ensure_ascii=False)}"
         return _advise_on_move(service, among_code, key, settings.make_deploy_command())
 
     return Remedy(

@@ -290,3 +290,9 @@ def test_widened_volume_needs_a_confirmation_without_its_inner_one(previous: str
     settings = DataSettings(["new:/data"], to_seed=[volume], previous=[previous])
 
     assert any("cost" in note for note in to_notes(check_containers("shop", [], settings))) is asks
+
+
+async def test_move_keeps_the_volume_that_its_new_place_already_has() -> None:
+    settings = DataSettings(["shop-data:/app/data"], to_seed=[], existing_volumes=["shop-data"])
+    (note,) = to_notes(check_containers("shop", [await inspect("/app/app.db")], settings))
+    assert 'volume = ["shop-data:/app/data"]' in note["message"]
