@@ -10,9 +10,13 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from tests.support.harness import WAIT_TIMEOUT
 
 PROGRAM = """
-import signal, threading, weakref
+import signal, threading, time, weakref
 from loadbalancer.cli import main
 from loadbalancer.cli.commands import root
+
+# As on a busy machine, a new thread runs before the one that has started it continues.
+start = threading.Thread.start
+threading.Thread.start = lambda thread: (start(thread), time.sleep(0.05))
 
 def command(**_):
     weakref.finalize(threading.Event(), {callback})
