@@ -78,7 +78,7 @@ def future_callbacks(future: "asyncio.Future[Any]") -> list[Any]:
 
 
 def _read_loop_indexes(generator: object, code: types.CodeType) -> tuple[int, ...]:
-    """Return how far each loop over a sequence has come in a suspended coroutine or generator.
+    """Return the index of each loop over a sequence in a suspended coroutine or generator.
 
     Since Python 3.15, such a loop has no iterator object. Its index lies on the frame's stack as a tagged
     integer, which neither the garbage collector nor the frame object shows.
