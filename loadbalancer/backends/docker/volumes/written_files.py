@@ -249,7 +249,7 @@ class WrittenContainerFiles:
         """Correct the kinds of the paths, and drop those that hold no data."""
         if paths and self._ready_at is None and PurePath(READY_MARKER) in self._changed:
             self._ready_at = await self._read_ready_time()
-        if PurePath(COPY_MARKER) in self._changed:
+        if paths and PurePath(COPY_MARKER) in self._changed:
             self._copied = await self._read_copied_paths()
 
         unread = set(paths)
