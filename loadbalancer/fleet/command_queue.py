@@ -6,6 +6,10 @@ command therefore waits here for its turn before it asks for the lock. If its cl
 withdrawn, because that client is likely to send it again.
 
 Heartbeats, repairs, the autoscaler and `/rep` do not pass through this queue, so no start delays them.
+
+Besides the conflicts of `PoolCommand.conflicts_with`, an addition waits for earlier ones that leave no
+capacity for it, and the restart of a replica that is no member yet waits for every earlier command. If one of
+several additions fails, the others keep their ring numbers, and the next new replica fills the gap.
 """
 
 import asyncio

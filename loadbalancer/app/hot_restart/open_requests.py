@@ -5,6 +5,9 @@ and `ReportedRequests` adds their counts to the new ones, through a lease as for
 control plane thus waits for a busy replica, and can stop an idle one at once.
 
 After a hot restart, the two are in different processes. After a failed one, both are in the old process.
+
+The old process's requests count toward `max-concurrency`, unless they go to an external server or the new
+process has several `workers`.
 """
 
 from collections.abc import Iterable, Iterator

@@ -6,6 +6,9 @@ because it has passed them all along. So one of its failed requests is sent to i
 A success proves little, because the visitor's query string, cookies and host are not repeated. So a list
 that is not refused always gets a warning. A server that has had no success since its ejection ended is
 checked too, but causes no refusal. It takes requests again, and may serve every page but that one.
+
+A restart of the load balancer forgets all ejections, so a change that it interrupts continues without this
+check.
 """
 
 import asyncio
