@@ -11,7 +11,7 @@ from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import GLOBAL_OPTIONS, Settings
 from loadbalancer.config.values.shell import add_shell, needs_shell
-from loadbalancer.config.values.shell_syntax import has_several_lines, join_lines
+from loadbalancer.config.values.shell_syntax import has_continued_line, has_several_lines, join_lines
 from loadbalancer.config.values.traits import HoldsCommand, collect_traits
 
 Options = TypeVar("Options", bound=BaseModel)
@@ -24,6 +24,11 @@ NO_SHELL_PROBLEM = (
 _JOINED_LINES_PROBLEM = (
     "has several lines, which run as a single command, because an earlier release has stored it without a "
     "shell; it gets one from `up` or `apply`, or if you edit it"
+)
+
+_CONTINUED_LINE_PROBLEM = (
+    "is continued with a backslash, and its program gets that line break in an argument, because an earlier "
+    "release has stored it that way; `up` or `apply` joins the lines, and so does an edit"
 )
 
 _Path = tuple[str, ...]
@@ -50,24 +55,21 @@ def check_commands(settings: Settings) -> Iterator[tuple[str, str]]:
         except ValueError as error:
             yield _format_key(path), str(error)
         else:
-            if _has_joined_lines(command):
-                yield _format_key(path), _JOINED_LINES_PROBLEM
+            yield from _check_lines(path, command)
 
 
-def restore_joined_lines(settings: Settings, spec: ServiceSpec) -> Settings:
-    """Return `settings` with each command of `spec` whose lines run as one, as after a rollback."""
-    stored: dict[_Path, str] = {("command",): spec.command, ("release_command",): spec.release_command}
-    stored |= {("cron", job.name, "command"): job.command for job in spec.cron if job.name in settings.cron}
-    for process in spec.processes:
-        if process.name in settings.process:
-            stored["process", process.name, "command"] = process.command
-
-    return _replace(settings, {path: text for path, text in stored.items() if _has_joined_lines(text)})
+def check_stored_commands(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
+    """Like `check_commands`, for the line breaks in a version that a rollback may have brought back."""
+    for path, command in _iter_commands(spec):
+        yield from _check_lines(path, command)
 
 
-def _has_joined_lines(command: str) -> bool:
-    # This holds only for a stored command, because a shell gets its lines in quotes.
-    return has_several_lines(join_lines(command))
+def _check_lines(path: _Path, command: str) -> Iterator[tuple[str, str]]:
+    # Only a stored command has these problems, because `add_shell` joins the lines or puts them in quotes.
+    if has_several_lines(join_lines(command)):
+        yield _format_key(path), _JOINED_LINES_PROBLEM
+    elif has_continued_line(command):
+        yield _format_key(path), _CONTINUED_LINE_PROBLEM
 
 
 def _format_key(path: _Path) -> str:
@@ -103,9 +105,18 @@ def _iter_commands(options: BaseModel, path: _Path = ()) -> Iterator[tuple[_Path
         if command := getattr(options, name):
             yield (*path, name), command
 
-    for kind in ("process", "cron"):
-        for label, table in getattr(options, kind, {}).items():
-            yield from _iter_commands(table, (kind, label))
+    for inner_path, table in _iter_tables(options):
+        yield from _iter_commands(table, inner_path)
+
+
+def _iter_tables(options: BaseModel) -> Iterator[tuple[_Path, BaseModel]]:
+    """Yield the process types and the cron jobs. Options hold them by name, and a spec in sequences."""
+    if isinstance(options, ServiceSpec):
+        yield from ((("process", process.name), process) for process in options.processes)
+        yield from ((("cron", job.name), job) for job in options.cron)
+    else:
+        for kind in ("process", "cron"):
+            yield from (((kind, label), table) for label, table in getattr(options, kind, {}).items())
 
 
 @cache

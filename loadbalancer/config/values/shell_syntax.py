@@ -85,6 +85,11 @@ def has_several_lines(command: str) -> bool:
     return any(lexeme == "\n" for lexeme, _ in _iter_lexemes(command))
 
 
+def has_continued_line(command: str) -> bool:
+    """Return whether a line ends with a backslash outside quotes."""
+    return "\\\n" in QUOTED.findall(command.replace("\r\n", "\n"))
+
+
 def insert_exec(command: str) -> str:
     """Make the last program replace the shell, if that is possible.
 

@@ -9,7 +9,7 @@ from loadbalancer.api.commands import Command
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.problems import Problem, Remedy
-from loadbalancer.config.commands import restore_joined_lines
+from loadbalancer.config.commands import check_stored_commands
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import ConfigWarning, ServiceSettings, is_stray_default
 from loadbalancer.errors import BadRequestError
@@ -71,7 +71,11 @@ def _list_problems(controller: ServiceController, *, is_stray: bool) -> tuple[li
     problems = service.list_unsafe_settings(is_stray_default=is_stray)
     if problems or not (version := controller.service.desired.current_version):
         return problems, False
-    return _with_version(service, version).list_unsafe_settings(is_stray_default=is_stray), True
+
+    problems = _with_version(service, version).list_unsafe_settings(is_stray_default=is_stray)
+    for key, problem in check_stored_commands(version.spec):
+        problems.append(f"{key} in version {version.number}: {problem}")
+    return problems, True
 
 
 def refuse_unsafe_deployment(
@@ -98,7 +102,7 @@ def _with_version(service: ServiceSettings, version: ServiceVersion) -> ServiceS
         "label": tuple(map("=".join, spec.labels)),
         "env": tuple(f"{name}={value}" for name, value in spec.env if name in configured),
     }
-    return replace(service, settings=restore_joined_lines(service.settings.model_copy(update=options), spec))
+    return replace(service, settings=service.settings.model_copy(update=options))
 
 
 def _is_stray(service: ServiceSettings, entries: Iterable[ServiceEntry]) -> bool:

@@ -89,26 +89,50 @@ async def test_stored_command_keeps_its_arguments(world, monkeypatch, how, comma
         assert (get_version(world), await world.get_config_errors()) == (stored, "")
 
 
-async def test_status_names_a_stored_command_whose_lines_run_as_one(world, monkeypatch):
-    await start_earlier_release(world, monkeypatch, service_table("shop") + CRON)
+async def get_status(world):
+    return str(await world.admin_request("GET", "/lb/status"))
+
+
+@pytest.mark.parametrize(
+    ("lines", "problem"),
+    [
+        (CRON, "cron.copy.command in [service.shop]: has several lines"),
+        (CRON.replace("\\n", " \\\\\\n"), "cron.copy.command in [service.shop]: is continued"),
+        (r'command = "serve \\\r\n--safe"', "command in [service.shop]: is continued"),
+        (r'entrypoint = "init \\\n  --"', "entrypoint in [service.shop]: is continued"),
+        (r'process.mail.command = "mail\nwait"', "process.mail.command in [service.shop]: has several"),
+        (
+            r'process.mail = {command = "mail", health-command = "test \\\n-e a"}',
+            "process.mail.health-command in [service.shop]: is continued",
+        ),
+    ],
+)
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_status_names_a_stored_command_with_wrong_lines(world, monkeypatch, lines, problem, is_removed):
+    await start_earlier_release(world, monkeypatch, service_table("shop") + lines)
     await world.restart("stop")
     await world.settle()
-
-    async def is_named():
-        return "cron.copy.command in [service.shop]: has several lines" in str(
-            await world.admin_request("GET", "/lb/status")
-        )
-
-    assert await is_named()
+    assert problem in await get_status(world)
     assert (await world.admin_request("POST", "/lb/services/shop/deploy", {}))[0] == 400
 
-    await world.apply(service_table("shop") + CRON)
+    await world.apply(service_table("shop") + ("" if is_removed else lines))
     await world.settle()
-    assert not await is_named()
+    assert "earlier release" not in await get_status(world)
 
     await world.call("DELETE", "/shop/deploy?version=1")
     await world.settle()
-    assert await is_named()
+    assert problem.replace("[service.shop]", "version 1") in await get_status(world)
+
+
+@pytest.mark.parametrize(
+    "command", ["serve\n--safe", "sh -c 'serve \\\n--safe'", 'sh -c "a \\\nb"', "a \\\\\n-b"]
+)
+async def test_stored_lines_that_run_rightly_are_accepted(world, monkeypatch, command):
+    await start_earlier_release(world, monkeypatch, service_table("shop", command=command))
+    await world.restart("stop")
+    await world.settle()
+
+    assert (await world.admin_request("POST", "/lb/services/shop/deploy", {}))[0] < 400
 
 
 async def test_apply_gives_a_stored_command_its_shell_for_good(world, monkeypatch):
