@@ -23,13 +23,18 @@ class Shop:
         self.world = world
         self.roots = defaultdict(lambda: 200)
         self.debugging = set()
+        self.requested = set()
 
     async def respond(self, instance, request, *_):
         tag = instance.version.spec.image.partition(":")[2]
         if request.path == MISSING_PATH:
             return DEBUG_PAGE if tag in self.debugging else PageResponse(404)
+
+        self.requested.add(request.path)
         if request.host == "typo":
             return PageResponse(400)
+        if request.path == "/typo":
+            return PageResponse(404)
         return PageResponse(200 if request.path == "/api" else self.roots[tag])
 
     async def start(self, **keys):
@@ -90,6 +95,41 @@ async def test_advice_works_for_deploy(shop):
     assert "check-paths" in shop.service.deployer.describe().reason
     assert await shop.post("deploy", image="shop:2", check_paths="/api") == 3
     assert shop.service.effective_config.operation.check_paths is None
+
+
+@pytest.mark.parametrize("order", ["start-first", "stop-first"])
+@pytest.mark.parametrize(
+    ("paths", "old", "new", "version"),
+    [
+        ("/typo", 200, 404, 1),
+        ("/typo", 200, 500, 1),
+        ("/typo", 200, 200, 2),
+        ("/typo", 404, 404, 2),
+        ("/typo", 500, 500, 2),
+        ("/typo /api", 200, 404, 2),
+        ("off", 200, 404, 2),
+    ],
+)
+async def test_root_is_checked_if_no_listed_page_works(shop, order, paths, old, new, version):
+    shop.roots.update({"1": old, "2": new})
+    await shop.start(update_order=order, check_paths=paths)
+
+    assert await shop.post("deploy", image="shop:2") == version
+    assert ("/" in shop.requested) is (paths == "/typo")
+
+
+async def test_mistyped_path_of_a_deployment_does_not_excuse_the_root(shop):
+    shop.roots["2"] = 404
+    await shop.start()
+
+    assert await shop.post("deploy", image="shop:2", check_paths="/typo") == 1
+
+
+async def test_final_check_asks_only_for_the_listed_pages(world, shop):
+    await shop.start(check_paths="/typo")
+    await world.call("POST", "/shop/check-pages")
+
+    assert shop.requested == {"/typo"}
 
 
 async def test_root_may_be_lost_with_another_path(shop):
