@@ -40,6 +40,14 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: loadbalancer, instance: a}
             exp_annotations: {summary: The load balancer a is unreachable}
+  - name: a deployment has failed before the first scrape
+    interval: 1m
+    input_series:
+      - {series: 'up{job="loadbalancer", instance="a"}', values: '0x19 1x30'}
+      - {series: 'lb_deployments_total{job="loadbalancer", instance="a", state="failed"}', values: '_x20 1x30'}
+    alert_rule_test:
+      - {eval_time: 25m, alertname: DeploymentFailed, exp_alerts: []}
+      - {eval_time: 45m, alertname: DeploymentFailed, exp_alerts: []}
   - name: the service sleeps, so nothing is missing
     interval: 15s
     input_series:

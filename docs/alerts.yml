@@ -55,7 +55,14 @@ groups:
         annotations:
           summary: "So many requests to {{ $labels.instance }} fail that the retry budget is exhausted"
       - alert: DeploymentFailed
-        expr: increase(lb_deployments_total{state=~"rolled-back|failed"}[15m]) > 0
+        # The first deployment of a new service may fail between two scrapes, and its series then starts at 1.
+        expr: >-
+          increase(lb_deployments_total{state=~"rolled-back|failed"}[15m]) > 0
+          or (
+            lb_deployments_total{state=~"rolled-back|failed"} > 0
+            unless lb_deployments_total offset 15m
+            and on (job, instance) up offset 15m == 1
+          )
         labels: {severity: warning}
         annotations:
           summary: "A deployment on {{ $labels.instance }} is {{ $labels.state }}"
