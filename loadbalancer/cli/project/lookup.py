@@ -110,7 +110,7 @@ def find_project(destination: str = "") -> Project | None:
     except ValueError:
         # A typing error must not disable `status` or `rollback`, unless it hides the name or the server.
         with suppress(ValueError):
-            if not re.search(r"(?m)^\W*project\b", read_text(file)):
+            if not re.search(r"(?m)^[^\w\n]*project\b", read_text(file)):
                 return Project(file, {}, choose_project_name(file))
     else:
         if table.keys().isdisjoint(("project", "service")):

@@ -11,6 +11,12 @@ import webencodings
 MAX_TEXT_BYTES = 64 * 1024 * 1024
 """A larger file was named by mistake, and might not fit into memory."""
 
+MAX_CONFIG_FILE_BYTES = 4 * 1024 * 1024
+"""The limit for TOML and Compose files, whose parsers are slow. The admin API accepts no more either."""
+
+MAX_TOML_ITEMS = 200_000
+"""The most keys and list items of a TOML file. The parser needs up to a kilobyte for each."""
+
 MAX_IGNORE_FILE_BYTES = 1024 * 1024
 """Each pattern of a `.gitignore` or `.dockerignore` becomes a regular expression."""
 
@@ -22,7 +28,8 @@ _MISREAD_CRLF = b"\r\n".decode("utf-16-le")
 
 _TOML_TOKEN = re.compile(
     r"""
-    "{3}(?:[^\\]|\\.)*?"{3} | '{3}.*?'{3} | "(?:[^"\\\n]|\\.)*" | '[^'\n]*' | \#[^\n]*
+    "{3}(?:[^"\\]|\\.|"(?!""))*+"{3} | '{3}.*?'{3} | "(?:[^"\\\n]|\\.)*+" | '[^'\n]*+' | \#[^\n]*
+    | \\["\\]  # Otherwise each escaped quote of an unclosed string would start another search for its end.
     | (?P<non_ascii>[^\0-\x7f])
     """,
     re.VERBOSE | re.DOTALL,
@@ -116,10 +123,15 @@ def read_toml(path: str | Path) -> dict[str, Any]:
     Raises:
         ValueError: The file cannot be read. The message has the path, the reason and the position.
     """
-    text = read_text(path)
+    text = read_text(path, max_bytes=MAX_CONFIG_FILE_BYTES)
     too_deep = ValueError(f"{path} nests keys or arrays more than {MAX_NESTING} levels deep; flatten them")
-    if _has_overlong_key(text):
+
+    # Outside strings and comments, the punctuation shows how much work the parser would have.
+    syntax = _TOML_TOKEN.sub("_", text)
+    if _has_overlong_key(syntax):
         raise too_deep
+    if sum(map(syntax.count, "=.,[")) > MAX_TOML_ITEMS:
+        raise ValueError(f"{path} has more than {MAX_TOML_ITEMS:,} keys and list items; make it smaller")
 
     try:
         table = tomllib.loads(text)
@@ -138,14 +150,10 @@ def read_toml(path: str | Path) -> dict[str, Any]:
     return table
 
 
-def _has_overlong_key(text: str) -> bool:
+def _has_overlong_key(syntax: str) -> bool:
     """Return whether a dotted key has too many parts. The parser's memory grows with their square."""
-    if text.count(".") <= MAX_NESTING:
-        return False
-
-    # Outside strings and comments, only a key has more than one dot.
-    pieces = re.split(r"[\n=,]", _TOML_TOKEN.sub("_", text))
-    return any(piece.count(".") > MAX_NESTING for piece in pieces)
+    # Only a key has more than one dot.
+    return any(piece.count(".") > MAX_NESTING for piece in re.findall(r"\.[^\n=,]*", syntax))
 
 
 def is_too_deep(value: object, depth: int = 0) -> bool:

@@ -8,6 +8,9 @@ import pytest
 from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.artifacts.file_selection import select_files
 from loadbalancer.artifacts.withheld_files import WithheldFiles
+from loadbalancer.cli.compose.reading import files, project
+from loadbalancer.cli.compose.reading.choices import ComposeOptions
+from loadbalancer.cli.compose.reading.model import ProjectRefusedError
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import load_settings
@@ -47,6 +50,32 @@ def test_deep_folder(folder):
     assert "100 levels" in loadbalancer("init").stderr
 
 
+@pytest.mark.parametrize("name", ["compose.yaml", "compose.override.yaml", "included.yaml"])
+@pytest.mark.parametrize(
+    ("text", "limit"),
+    [
+        ("x-a: " + "[" * 5000 + "]" * 5000, "50 levels"),
+        ("x-a: " + "{a:\n" * 5000 + "}" * 5000, "50 levels"),
+        ("x-a:\n" + "- " * 5000 + "a", "50 levels"),
+        ("".join(f"{' ' * level}x-a:\n" for level in range(2000)), "50 levels"),
+        ("#" * 5_000_000, "4,194,304 bytes"),
+    ],
+    ids=["lists", "keys", "dashes", "indentation", "size"],
+)
+def test_compose_is_not_asked_to_read_an_oversized_file(folder, monkeypatch, name, text, limit):
+    monkeypatch.delattr(project, "_call_compose")
+    Path("compose.yaml").write_text("include: [included.yaml]")
+    Path(name).write_text(text)
+
+    with pytest.raises(ProjectRefusedError, match=limit):
+        project.load_project(ComposeOptions())
+
+
+def test_many_brackets_and_dashes_are_no_nesting(folder):
+    Path("compose.yaml").write_text("x-a:\n" + "  - [{a: '${A}'}]\n" * 5000 + "x-b: |\n  " + "-" * 5000)
+    files.check_limits(())
+
+
 def test_huge_ignore_files(folder):
     for name in (".gitignore", ".dockerignore"):
         Path(name).write_text("a\n" * 600_000)
@@ -70,6 +99,22 @@ def test_huge_ignore_files(folder):
 def test_long_value_of_a_project(options):
     with pytest.raises(SettingsError, match=rf"^{next(iter(options))} .* 65,536 characters; shorten it$"):
         load_service(options)
+
+
+def test_only_the_first_unknown_keys_are_listed():
+    service = {"options": {f"key{number}": 1 for number in range(1000)}}
+    request = ProjectRequest.model_validate({"services": {"shop": service, "blog": service}})
+
+    with pytest.raises(SettingsError) as error:
+        list(load_project(request, Settings(backend="process")))
+    assert str(error.value).count("unknown option") == 50
+
+
+def test_too_many_services_are_refused_before_any_is_loaded():
+    request = ProjectRequest.model_validate({"services": {f"s{n}": {"options": {}} for n in range(1001)}})
+
+    with pytest.raises(SettingsError, match="at most 1000"):
+        next(load_project(request, Settings(backend="process")))
 
 
 def test_long_value_of_a_server(folder):

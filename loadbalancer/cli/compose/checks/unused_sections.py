@@ -6,23 +6,20 @@ the files gives a reason.
 
 import os
 import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator
 from difflib import SequenceMatcher
-from pathlib import Path
 from typing import NamedTuple
 
-from loadbalancer.cli.client.containers import COMPOSE_FILES
+from loadbalancer.cli.compose.reading.files import read_files
 from loadbalancer.cli.compose.reading.model import Model, ProjectRefusedError
 from loadbalancer.cli.compose.reading.project import ComposeProject
 from loadbalancer.cli.compose.reading.settings import EXTENSION
 from loadbalancer.config.access_controls import RESTRICTING_OPTIONS
 from loadbalancer.config.loader.value_notices import ALL_KEYS
 from loadbalancer.config.settings import resolve_field
-from loadbalancer.config.values.text_file import read_text
 
 _NESTED_EXTENSION = re.compile(r"""[ {,]["']?(x-[\w-]+)["']?[:.]""")
 _YAML_KEY = re.compile(r"^( *)([\w.-]+):", re.MULTILINE)
-_INCLUDE_SECTION = re.compile(r"^include:.*(?:\n(?:[ #\r-].*)?$)*", re.MULTILINE)
 
 
 class _UnusedSection(NamedTuple):
@@ -41,7 +38,7 @@ def check_sections(project: ComposeProject, webs: Collection[str]) -> list[str]:
     Raises:
         ProjectRefusedError: Such a section has an access control.
     """
-    texts = _read_files(_list_files(project.options.files))
+    texts = read_files(project.options.files)
     unused = [*_check_model(project.model, webs)]
 
     if any(_is_similar(key) for text in texts.values() for key in _NESTED_EXTENSION.findall(text)):
@@ -127,32 +124,3 @@ def list_lost_keys(written: object, used: object, prefix: str = "") -> Iterator[
 def _is_similar(key: str) -> bool:
     is_close = SequenceMatcher(None, key.lower(), EXTENSION).ratio() >= 0.75
     return key == "x-lb" or (key.startswith("x-") and is_close)
-
-
-def _list_files(given: Sequence[str]) -> list[Path]:
-    """Return the files that Compose reads. It has no command that lists them."""
-    names = given or [name for name in os.environ.get("COMPOSE_FILE", "").split(os.pathsep) if name]
-    if not names:
-        overrides = [name.replace(".", ".override.") for name in COMPOSE_FILES]
-        names = [next(filter(os.path.isfile, group), "") for group in (COMPOSE_FILES, overrides)]
-    return [Path(name) for name in names if name]
-
-
-def _read_files(files: Sequence[Path]) -> dict[str, str]:
-    """Return the text of the files and of those that they include, by path."""
-    texts: dict[str, str] = {}
-    pending = [*files]
-    while pending:
-        path = os.path.realpath(pending.pop(0))
-        if path in texts or not os.path.isfile(path):  # Compose also reads pipes and Git repositories.
-            continue
-
-        try:
-            texts[path] = read_text(path)
-        except ValueError:
-            continue
-
-        for section in _INCLUDE_SECTION.findall(texts[path]):
-            names = re.findall(r"[\w./-]+\.ya?ml", re.sub("#.*", "", section))
-            pending += [Path(path).parent / name for name in names]
-    return texts

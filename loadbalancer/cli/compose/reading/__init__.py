@@ -3,6 +3,7 @@
 The modules, in reading order:
 
 - `project`: finds a project, and runs Docker Compose on it.
+- `files`: reads its files as text, and checks their size and depth.
 - `choices`: the services and options that `up` remembers.
 - `model`: queries on the output of `docker compose config`.
 - `selection`: which services are web services, and which are workers.

@@ -16,10 +16,11 @@ from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.engine_types import ContainerDetails
 from loadbalancer.cli.client.containers import read_remembered_projects, run_docker
 from loadbalancer.cli.compose.reading.choices import Choices, ComposeOptions, read_choices
+from loadbalancer.cli.compose.reading.files import NESTING_PROBLEM, check_limits
 from loadbalancer.cli.compose.reading.model import Model, ProjectRefusedError, repair_model
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.steps import Step
-from loadbalancer.config.values.text_file import MAX_NESTING, is_too_deep
+from loadbalancer.config.values.text_file import is_too_deep
 
 STDERR_FD = 2
 
@@ -231,6 +232,8 @@ def _check_remembered_files(options: ComposeOptions, given: ComposeOptions) -> N
 
 
 def _read_model(options: ComposeOptions) -> Model:
+    check_limits(options.files)
+
     argv = [*options.to_arguments(), "config", "--format=json"]
     result = _call_compose(argv, None, subprocess.PIPE)
     if result.returncode:
@@ -247,10 +250,7 @@ def _parse_model(text: str) -> Model:
         if not is_too_deep(model):
             return model
 
-    raise ProjectRefusedError(
-        f"the Compose files nest keys or lists more than {MAX_NESTING} levels deep; flatten them",
-        code=ErrorCode.INVALID_CONFIG_FILE,
-    )
+    raise ProjectRefusedError(NESTING_PROBLEM, code=ErrorCode.INVALID_CONFIG_FILE)
 
 
 def _format_model(model: Model) -> str:
