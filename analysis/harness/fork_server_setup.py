@@ -6,9 +6,10 @@ from importlib import import_module
 from analysis.harness.url_builders import defer_url_builders
 
 MODULES = (
-    "loadbalancer.app.container_session",
+    "loadbalancer.app.docker_session",
     "loadbalancer.app.main",
     "loadbalancer.app.process_session",
+    "loadbalancer.app.swarm_session",
     "loadbalancer.cli.commands.root",
     "loadbalancer.cli.early_bind",
     "loadbalancer.cli.main",

@@ -3,32 +3,23 @@
 import os
 import socket
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import structlog
 from pydantic import ValidationError
 
-from loadbalancer.api.defaults import DEFAULT_SERVICE, PREDECESSOR_VARIABLE
+from loadbalancer.api.defaults import PREDECESSOR_VARIABLE
 from loadbalancer.app.admin_token import adopt_token
 from loadbalancer.app.control_plane import ControlPlane
 from loadbalancer.app.hot_restart.control_switch import ControlSession
 from loadbalancer.app.hot_restart.messages import Released
 from loadbalancer.app.upgrade_obstacles import find_process_obstacle
 from loadbalancer.backends.docker import engine_api
-from loadbalancer.backends.docker.backend import DockerBackend
 from loadbalancer.backends.docker.client import Fence, connect, engine_call, ignore_not_found
 from loadbalancer.backends.docker.images.loader import find_engine_platform
 from loadbalancer.backends.docker.state.leader_lock import LeaderLock, LockHolder
-from loadbalancer.backends.docker.state.store import open_volume_storage
-from loadbalancer.backends.docker.state.volume_leader_lock import open_volume_lock, resolve_fleet_name
-from loadbalancer.backends.swarm.backend import SwarmBackend
-from loadbalancer.backends.swarm.config_leader_lock import open_config_lock
-from loadbalancer.backends.swarm.peer_engines import PeerEngines
-from loadbalancer.backends.swarm.poller import SwarmPoller
-from loadbalancer.backends.swarm.scheduler import SwarmScheduler
-from loadbalancer.backends.swarm.state_storage import open_config_storage
 from loadbalancer.config.options.global_options import IN_IMAGE_VARIABLE
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.fleet.autoscaler import RequestDemand
@@ -40,11 +31,9 @@ from loadbalancer.net.listeners import (
     listen_for_peers,
 )
 from loadbalancer.platform.control.process_context import BalancerProcessContext
-from loadbalancer.platform.control.state_upgrade import FindObstacle
 from loadbalancer.platform.plan.failure_causes import ConfigFailureCause, log_config_failure
 from loadbalancer.platform.standby.earlier_standbys import EarlierStandbys
 from loadbalancer.platform.standby.election import ElectionRole, LeaderElection
-from loadbalancer.platform.standby.engine_tunnel import TunnelServer, offer_engine_to_leaders
 from loadbalancer.platform.standby.failover import FailoverManager
 from loadbalancer.platform.standby.leader_client import LeaderClient
 from loadbalancer.platform.standby.leader_server import LeaderServer
@@ -53,7 +42,6 @@ from loadbalancer.platform.standby.peer_server import PeerServer
 from loadbalancer.platform.state.service_list import LoadedConfig
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.util.clock_and_random import new_token
-from loadbalancer.util.tasks import run_supervised
 
 if TYPE_CHECKING:
     from loadbalancer.platform.standby.certificates import CertificateSharing
@@ -61,43 +49,51 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 
+class ContainerRuntime(Protocol):
+    """The parts in which the Docker and the Swarm backend differ. A server imports only one of them."""
+
+    async def open_lock(self, *, port: int, key: str, encryption_key: str) -> tuple[LeaderLock, LockHolder]:
+        """Return the fleet's leader lock, and the entry with which this load balancer would hold it."""
+
+    def connect_peers(
+        self, server: PeerServer, identity: LockHolder, failover: FailoverManager
+    ) -> AbstractAsyncContextManager[None]:
+        """Run what the backend needs between the load balancers of a fleet, during a `with` block."""
+
+    def create_backend_factory(self, fence: Fence) -> Callable[[ServiceSettings], Backend]:
+        """Return the `make_backend` of the `ControlPlane` of one leadership term.
+
+        Args:
+            fence: Called before each change to the replicas, to verify that this load balancer is still the
+                leader.
+        """
+
+    def open_storage(self, name: str, fence: Fence) -> AbstractAsyncContextManager[StateStorage]:
+        """Open the storage with the given name, for the list of services."""
+
+
 @asynccontextmanager
 async def run_with_failover(
-    context: BalancerProcessContext, released: Released, predecessor_demand: Callable[[str], RequestDemand]
+    runtime: ContainerRuntime,
+    context: BalancerProcessContext,
+    released: Released,
+    predecessor_demand: Callable[[str], RequestDemand],
 ) -> AsyncIterator[ControlSession]:
     """Join the fleet's leader election, and run as the leader or as a standby."""
-    await _resolve_fleet_name(context)
-    with listen_for_peers(in_container=_is_in_container()) as listener:
-        lock, identity = await _open_leader_lock(context, listener.getsockname()[1])
-        member = _FailoverMember(context, lock, identity, predecessor_demand)
+    with listen_for_peers(in_container=is_in_container()) as listener:
+        lock, identity = await runtime.open_lock(
+            port=listener.getsockname()[1],
+            key=new_token(),
+            encryption_key=new_token() if context.certificates.renewer is not None else "",
+        )
+        member = _FailoverMember(runtime, context, lock, identity, predecessor_demand)
         async with member.run(listener, released) as session:
             yield session
 
 
-def _is_in_container() -> bool:
+def is_in_container() -> bool:
+    """Return whether this load balancer runs in a container on the same Docker Engine as the replicas."""
     return os.environ.get(IN_IMAGE_VARIABLE) == "1"
-
-
-async def _resolve_fleet_name(context: BalancerProcessContext) -> None:
-    """Apply the fleet name that follows from this load balancer's own container, if it has one."""
-    if not _is_in_container() or context.settings.effective_backend() == "swarm":
-        return
-    fleet = await resolve_fleet_name(context.settings.fleet)
-    context.settings = context.settings.model_copy(update={"fleet": fleet})
-    services = [registered.service for registered in context.registry.services.values()]
-    context.registry.set_services([service.with_global_settings(context.settings) for service in services])
-
-
-async def _open_leader_lock(context: BalancerProcessContext, peer_port: int) -> tuple[LeaderLock, LockHolder]:
-    """Return the fleet's leader lock, and the entry with which this load balancer would hold it."""
-    open_lock = open_config_lock if context.settings.effective_backend() == "swarm" else open_volume_lock
-    return await open_lock(
-        context.settings.fleet,
-        in_container=_is_in_container(),
-        port=peer_port,
-        key=new_token(),
-        encryption_key=new_token() if context.certificates.renewer is not None else "",
-    )
 
 
 async def _find_previous_container() -> str:
@@ -115,15 +111,16 @@ class _FailoverMember:
 
     def __init__(
         self,
+        runtime: ContainerRuntime,
         context: BalancerProcessContext,
         lock: LeaderLock,
         identity: LockHolder,
         predecessor_demand: Callable[[str], RequestDemand],
     ) -> None:
+        self._runtime = runtime
         self._context = context
         self._identity = identity
         self._predecessor_demand = predecessor_demand
-        self._engines = PeerEngines()
         self._election = LeaderElection(identity, needs_evidence=lock.spans_nodes)
         self._control_plane: ControlPlane | None = None
         self._earlier_standbys = EarlierStandbys(self._is_leader, self._is_upgrade_pending)
@@ -173,13 +170,7 @@ class _FailoverMember:
             server = PeerServer(self._identity.key, lambda: failover.admin)
             await stack.enter_async_context(server.serve(listener, context.settings))
             self._leader_server.register(server)
-
-            tunnel_server = stack.enter_context(closing(TunnelServer(self._identity, self._engines)))
-            tunnel_server.register(server)
-            if context.settings.effective_backend() == "swarm":
-                await stack.enter_async_context(
-                    run_supervised(partial(offer_engine_to_leaders, failover), "engine offer")
-                )
+            await stack.enter_async_context(self._runtime.connect_peers(server, self._identity, failover))
 
             sharing = self._create_certificate_sharing()
             if sharing is not None:
@@ -226,13 +217,14 @@ class _FailoverMember:
         if context.settings.standby or context.is_handing_over or context.has_started:
             self._earlier_standbys.expect()
 
-        self._control_plane = _create_control_plane(
+        self._control_plane = ControlPlane(
             context,
-            fence,
-            self._get_peer_demand,
-            self._engines,
-            self._find_upgrade_obstacle,
-            in_container=_is_in_container(),
+            self._runtime.create_backend_factory(fence),
+            ElectionRole.ACTIVE.value,
+            open_storage=lambda name: self._runtime.open_storage(name, fence),
+            find_platform=find_engine_platform,
+            standby_demand=self._get_peer_demand,
+            find_upgrade_obstacle=self._find_upgrade_obstacle,
         )
         return self._control_plane
 
@@ -276,67 +268,3 @@ class _FailoverMember:
             log_config_failure(reason, ConfigFailureCause.INVALID_CONFIG)
         else:
             self._context.on_reload.notify(loaded)
-
-
-def _create_control_plane(
-    context: BalancerProcessContext,
-    fence: Fence,
-    standby_demand: Callable[[str], RequestDemand],
-    peers: PeerEngines,
-    find_upgrade_obstacle: FindObstacle,
-    *,
-    in_container: bool,
-) -> ControlPlane:
-    """Create the Docker or Swarm control plane that runs for as long as this load balancer remains the
-    leader.
-
-    Args:
-        context: The process-wide state, which is kept when leadership changes.
-        fence: Called before each change to the replicas, to verify that this load balancer is still the
-            leader.
-        standby_demand: Returns the load that standbys send to a service, for autoscaling.
-        peers: The engines of the standbys in a Swarm.
-        in_container: Whether this load balancer runs in a container on the same Docker Engine as the
-            replicas.
-    """
-    poller = SwarmPoller()
-    scheduler = SwarmScheduler()
-
-    def make_backend(service: ServiceSettings) -> Backend:
-        settings = service.settings
-        name = "" if service.name == DEFAULT_SERVICE else service.name
-
-        if settings.effective_backend() == "swarm":
-            return SwarmBackend(
-                fleet=settings.fleet,
-                service=name,
-                in_container=in_container,
-                grace=settings.effective_stop_timeout,
-                fence=fence,
-                poller=poller,
-                scheduler=scheduler,
-                peers=peers,
-            )
-
-        return DockerBackend(
-            fleet=settings.fleet,
-            service=name,
-            in_container=in_container,
-            fence=fence,
-            shut_down=context.shutdown.fail,
-        )
-
-    def open_storage(name: str) -> AbstractAsyncContextManager[StateStorage]:
-        if context.settings.effective_backend() == "swarm":
-            return open_config_storage(name, fence, in_container=in_container)
-        return open_volume_storage(name, fence)
-
-    return ControlPlane(
-        context,
-        make_backend,
-        ElectionRole.ACTIVE.value,
-        open_storage=open_storage,
-        find_platform=find_engine_platform,
-        standby_demand=standby_demand,
-        find_upgrade_obstacle=find_upgrade_obstacle,
-    )
