@@ -37,6 +37,12 @@ def tune_malloc() -> None:
         call_libc("mallopt", _M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
 
 
+def trim_malloc() -> None:
+    """Return the memory that glibc keeps free to the kernel. With another C library, nothing changes."""
+    with suppress(OSError):
+        call_libc("malloc_trim", ctypes.c_size_t(0))
+
+
 def create_memory_file(name: str) -> int:
     """Open a new file that exists only in memory (memfd_create(2)). May raise `OSError`."""
     if hasattr(os, "memfd_create"):

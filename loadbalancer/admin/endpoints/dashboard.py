@@ -44,14 +44,17 @@ class StaticAsset:
     """A static file of the dashboard.
 
     Args:
-        content: The uncompressed content.
         compressed: The gzip-compressed content.
         headers: The response headers.
     """
 
-    content: bytes
     compressed: bytes
     headers: dict[str, str]
+
+    @property
+    def content(self) -> bytes:
+        """The uncompressed content. It is not kept, because every browser accepts gzip."""
+        return gzip.decompress(self.compressed)
 
 
 def minify(script: bytes) -> bytes:
@@ -83,7 +86,7 @@ def load_assets() -> dict[str, StaticAsset]:
                 "Vary": "Accept-Encoding",
                 "X-Content-Type-Options": "nosniff",
             }
-            assets[file.name] = StaticAsset(content, gzip.compress(content, mtime=0), headers)
+            assets[file.name] = StaticAsset(gzip.compress(content, mtime=0), headers)
     return assets
 
 
