@@ -7,7 +7,7 @@ leader when a draining replica has no requests left.
 
 from typing import Annotated, Literal, Protocol
 
-from pydantic import Field, TypeAdapter
+from pydantic import ConfigDict, Field, TypeAdapter
 
 from loadbalancer.workers.messages import (
     ControlMessage,
@@ -83,7 +83,7 @@ StandbyMessage = StandbyStatus | ProxyProcessReport | LeaseEnded
 """A message from a standby to the leader."""
 
 STANDBY_MESSAGE_ADAPTER: TypeAdapter[StandbyMessage] = TypeAdapter(
-    Annotated[StandbyMessage, Field(discriminator="kind")]
+    Annotated[StandbyMessage, Field(discriminator="kind")], config=ConfigDict(defer_build=True)
 )
 
 
