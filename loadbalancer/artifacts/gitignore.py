@@ -8,7 +8,7 @@ the patterns and the paths therefore get a suffix that no name can contain, whic
 import re
 from collections.abc import Iterable
 
-from pathspec import PathSpec
+from loadbalancer.util.lazy_imports import pathspec
 
 _DIRECTORY_END, _FILE_END, _ANY_END = "\0d", "\0f", "\0?"
 
@@ -22,7 +22,7 @@ class IgnorePatterns:
 
     def __init__(self, lines: Iterable[str]) -> None:
         try:
-            self._spec = PathSpec.from_lines("gitignore", map(_anchor_end, lines))
+            self._spec = pathspec.PathSpec.from_lines("gitignore", map(_anchor_end, lines))
         except re.error as error:
             raise ValueError(f"a pattern has a {error.msg}") from None
 

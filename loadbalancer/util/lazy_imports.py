@@ -8,11 +8,25 @@ its top level.
 """
 
 import asyncio
+import os
 import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__all__ = ["aiohttp", "crypto_exceptions", "ec", "hashes", "oid", "serialization", "x509"]
+__all__ = [
+    "aiohttp",
+    "bcrypt",
+    "configparser",
+    "crypto_exceptions",
+    "ec",
+    "hashes",
+    "oid",
+    "pathspec",
+    "serialization",
+    "x509",
+]
+
+_FROZENLIST_VARIABLE = "FROZENLIST_NO_EXTENSIONS"
 
 
 class _LazyModule:
@@ -27,7 +41,11 @@ class _LazyModule:
 
 
 if TYPE_CHECKING:
+    import configparser
+
     import aiohttp
+    import bcrypt
+    import pathspec
     from cryptography import exceptions as crypto_exceptions
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
@@ -35,6 +53,9 @@ if TYPE_CHECKING:
     from cryptography.x509 import oid
 else:
     aiohttp = _LazyModule("aiohttp")
+    bcrypt = _LazyModule("bcrypt")
+    configparser = _LazyModule("configparser")
+    pathspec = _LazyModule("pathspec")
     crypto_exceptions = _LazyModule("cryptography.exceptions")
     x509 = _LazyModule("cryptography.x509")
     oid = _LazyModule("cryptography.x509.oid")
@@ -50,6 +71,20 @@ async def load_aiohttp() -> None:
     # A module is listed from the start of its import, but has its last names only at the end.
     if not hasattr(sys.modules.get("aiohttp"), "__all__"):
         await asyncio.to_thread(import_module, "aiohttp")
+
+
+def import_frozenlist() -> None:
+    """Import frozenlist without its extension, which loads 1 MiB of the C++ library. aiohttp's client uses
+    these lists only for tracing. Call this before any thread starts, because it changes the environment.
+    """
+    if _FROZENLIST_VARIABLE in os.environ:
+        return
+
+    os.environ[_FROZENLIST_VARIABLE] = "1"
+    try:
+        import_module("frozenlist")
+    finally:
+        del os.environ[_FROZENLIST_VARIABLE]  # The replicas would inherit it.
 
 
 def import_structlog() -> None:

@@ -1,11 +1,12 @@
 """Reads where `pip install` would look for packages. The machine need not have pip."""
 
-import configparser
 import os
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
+
+from loadbalancer.util.lazy_imports import configparser
 
 _TRUE_VALUES = ("1", "y", "yes", "t", "true", "on")
 

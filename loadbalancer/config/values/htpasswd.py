@@ -2,10 +2,9 @@
 
 import re
 
-import bcrypt
-
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.config.values.text_file import read_text
+from loadbalancer.util.lazy_imports import bcrypt
 
 BCRYPT_COST = 10
 """The bcrypt cost factor for new password hashes. It is OWASP's recommended minimum, at which verification

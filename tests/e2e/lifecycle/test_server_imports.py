@@ -2,7 +2,10 @@
 
 import ast
 import json
+import os
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,7 +13,7 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from tests.support.deployments import assert_succeeds, url_of
-from tests.support.harness import LoadBalancer, loadbalancer
+from tests.support.harness import LoadBalancer, free_port, loadbalancer
 from tests.support.hot_restart import LONG_HEAD_TIMEOUT, hot_restart_and_drain, run_command
 from tests.support.releases import ROOT
 from tests.support.shop_project import get, run_in, write_shop
@@ -31,8 +34,12 @@ IMPORTS_FOR_COMMANDS = {"artifacts/withheld_files.py": {"_inspect"}}
 PROGRAM = """
 import atexit, json, os, sys
 def record():
-    with open(os.environ["MODULES_FILE"], "w") as file:
-        json.dump([*sys.modules], file)
+    models = [sys.modules["pydantic"].BaseModel]
+    for model in models:
+        models += model.__subclasses__()
+    unbuilt = [model.__name__ for model in models if not model.__pydantic_complete__]
+    with open(os.environ["REPORT_FILE"], "w") as file:
+        json.dump({"modules": [*sys.modules], "unbuilt": unbuilt, "variables": [*os.environ]}, file)
 atexit.register(record)
 from loadbalancer.cli.main import main
 main()
@@ -58,19 +65,39 @@ def test_no_function_of_a_running_server_imports_an_own_module() -> None:
 
 
 def test_plain_server_loads_no_unused_library(tmp_path: Path) -> None:
-    lb = LoadBalancer(replicas=1, env={"MODULES_FILE": str(tmp_path / "modules.json")})
+    lb = LoadBalancer(replicas=1, env={"REPORT_FILE": str(tmp_path / "report.json")})
     lb.replace_program("-c", PROGRAM)
     with lb:
         assert lb.call("GET", "/lb/status").status == 200
 
-    modules = set(json.loads((tmp_path / "modules.json").read_text()))
+    report = json.loads((tmp_path / "report.json").read_text())
+    modules = set(report["modules"])
     assert "loadbalancer.config.secret_paths" in modules  # See `IMPORTS_FOR_COMMANDS`.
-    assert not modules & {"aiodocker", "aiohttp", "cryptography", "pygments", "rich"}
+    assert not modules & {"aiodocker", "aiohttp", "bcrypt", "cryptography", "pygments", "rich"}
     assert not [
         name
         for name in modules
         if name.startswith(("loadbalancer.backends.docker", "loadbalancer.backends.swarm"))
     ]
+    assert {"BackupManifest", "DrainCommand", "GlobalOptions", "ReportOrCommitted"} <= set(report["unbuilt"])
+    assert "FROZENLIST_NO_EXTENSIONS" not in report["variables"]
+
+
+def test_docker_server_loads_no_unused_library(tmp_path: Path) -> None:
+    # The backend is imported before the start fails for lack of an engine.
+    environ = {
+        "DOCKER_HOST": f"unix://{tmp_path}/absent",
+        "REPORT_FILE": str(tmp_path / "report.json"),
+        "XDG_STATE_HOME": str(tmp_path),
+    }
+    serve = ["serve", "--backend", "docker", "--host", "127.0.0.1", "--port", str(free_port()), "--empty"]
+    result = subprocess.run(
+        [sys.executable, "-c", PROGRAM, *serve], env=os.environ | environ, capture_output=True, text=True
+    )
+
+    modules = set(json.loads((tmp_path / "report.json").read_text())["modules"])
+    assert "loadbalancer.backends.docker.backend" in modules, result.stderr
+    assert not modules & {"configparser", "frozenlist._frozenlist", "loadbalancer.backends.swarm"}
 
 
 def test_server_works_after_an_upgrade_has_replaced_its_modules(tmp_path: Path) -> None:
