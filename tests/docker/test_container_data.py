@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -55,8 +56,10 @@ class Notes:
         self.name = name
         self._directory = directory
 
-    def build(self, instruction: str = "", stop_signal: str = "SIGKILL") -> None:
-        (self._directory / "app.py").write_text(APP)
+    def build(
+        self, instruction: str = "", stop_signal: str = "SIGKILL", database: str = "/data/rows.db"
+    ) -> None:
+        (self._directory / "app.py").write_text(APP.replace("/data/rows.db", database))
         (self._directory / "Dockerfile").write_text(
             f"FROM {BASE_IMAGE}\nRUN install -d -o 1234 /data\n{instruction}\nCOPY app.py /\nUSER 1234\n"
             f'STOPSIGNAL {stop_signal}\nCMD ["python", "/app.py"]\n'
@@ -127,6 +130,30 @@ def test_advised_volume_keeps_the_rows_through_a_failure_and_a_rollback(notes: N
     assert f'"{notes.name}-data:/data"' in refused.stderr
     assert_succeeds(notes.run("deploy", "--env", "A=1", "--bake", "0"))
     assert notes.add() == ["1", "2", "3", "4"]
+
+
+def test_old_program_finds_its_moved_database_after_a_failure_and_a_rollback(notes: Notes) -> None:
+    code = "RUN install -d -o 1234 /app && touch /app/views.py"
+    notes.build(code, database="/app/rows.db")
+    assert_succeeds(notes.up())
+    notes.add("1")
+
+    notes.build(code, database="/app/data/rows.db")
+    advice = notes.up().stderr
+    (volume,) = re.findall(r"volume = \[.*?\]", advice)
+    (move,) = re.findall(r"loadbalancer exec .*", advice)
+    assert_succeeds(loadbalancer("exec", "--url", url_of(notes.lb), *shlex.split(move)[2:]))
+
+    assert notes.up(volume, 'release-command = "false"').returncode == 1
+    assert notes.add("2") == ["1", "2"]
+    assert_succeeds(notes.run("restart"))
+    assert notes.add("3") == ["1", "2", "3"]
+
+    assert_succeeds(notes.up(volume))
+    assert notes.add("4") == ["1", "2", "3", "4"]
+    assert_succeeds(notes.run("rollback"))
+    assert notes.add() == ["1", "2", "3", "4"]
+    assert "stopped container" not in notes.run("status").stderr
 
 
 @pytest.mark.long

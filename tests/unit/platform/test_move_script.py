@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.fleet.model.container_data import MOVE_RECORD
 from loadbalancer.platform.plan.checks.move_script import format_move
 from tests.support.folders import write_files
 
@@ -24,9 +25,12 @@ def test_files_move_beside_others(tmp_path: Path) -> None:
     files = {"a b.jpg": "photo", "app.db": "rows", "app.db-wal": "journal"}
     write_files(tmp_path, files | {"data/other": ""})
 
-    script = format_move(tmp_path, ["app.db*", "*.jpg"], "data")
+    script = format_move(tmp_path, ["app.db*", "*.jpg"])
     assert run(script).returncode == 0
+
     assert read_files(tmp_path) == {f"data/{name}": text for name, text in (files | {"other": ""}).items()}
+    recorded = {link.readlink() for link in (tmp_path / "data" / MOVE_RECORD).iterdir()}
+    assert recorded == {tmp_path / "data" / name for name in files}
 
 
 def test_the_running_program_keeps_using_its_database(tmp_path: Path) -> None:
@@ -36,7 +40,7 @@ def test_the_running_program_keeps_using_its_database(tmp_path: Path) -> None:
 
     query("CREATE TABLE orders AS SELECT 1")
     write_files(tmp_path, {"a.jpg": "photo"})
-    assert run(format_move(tmp_path, ["app.db*", "*.jpg"], "data")).returncode == 0
+    assert run(format_move(tmp_path, ["app.db*", "*.jpg"])).returncode == 0
 
     query("INSERT INTO orders VALUES (2)")
     assert query("SELECT * FROM orders") == [(1,), (2,)]
@@ -51,6 +55,6 @@ def test_nothing_moves_to_a_place_that_has_such_data(tmp_path: Path, old: str, n
     files = {old: "written after a rollback", f"data/{new}": "real"}
     write_files(tmp_path, files)
 
-    refused = run(format_move(tmp_path, ["app.db*", "*.jpg"], "data"))
+    refused = run(format_move(tmp_path, ["app.db*", "*.jpg"]))
     assert (refused.returncode, read_files(tmp_path)) == (1, files)
     assert f"data/{new}" in refused.stderr

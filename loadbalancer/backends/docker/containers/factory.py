@@ -42,6 +42,7 @@ from loadbalancer.backends.docker.network import ReplicaNetworks
 from loadbalancer.backends.docker.streams.job_streams import ContainerStreams, configure_attachment
 from loadbalancer.backends.docker.volumes.anonymous import LABEL_SEEDED_MOUNTS, AnonymousVolumes
 from loadbalancer.backends.docker.volumes.compose_names import ComposeVolumeResolver
+from loadbalancer.backends.docker.volumes.moved_files import link_moved_files
 from loadbalancer.backends.docker.volumes.seeding import DockerVolumeSeeder
 from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.errors import BackendError
@@ -140,15 +141,17 @@ class ContainerFactory:
         return None
 
     async def prepare(self, instance: Instance, container: DockerContainer, *, is_alone: bool) -> None:
-        """Record a new container's volumes, and connect its further networks and its streams.
+        """Record and link a new container's volumes, and connect its further networks and its streams.
 
         Args:
             is_alone: Whether the replica has no other instance. If it has one, the volumes of that instance
                 still count as the replica's.
         """
         identity, spec = instance.identity, instance.version.spec
+        details = await engine_api.read_details(container)
         if is_alone and not identity.is_job:
-            await self.anonymous_volumes.record(instance, await engine_api.read_details(container))
+            await self.anonymous_volumes.record(instance, details)
+        await link_moved_files(self.docker, details)
 
         for extra_network in spec.networks[1:]:
             endpoint = build_endpoint(identity, spec, self.service, extra_network)

@@ -9,6 +9,7 @@ The modules, in reading order:
 - `written_files`: finds the data that a container has written outside its named volumes.
 - `startup`: records when a container first became ready.
 - `data_copy`: copies only the data of a container that cannot start to a new one.
+- `moved_files`: links the files that have moved into a volume to their old place.
 - `named`: creates, finds and removes named volumes.
 - `directories`: copies whole directories of containers into a volume.
 - `seeding`: starts a new named volume with the replicas' files.

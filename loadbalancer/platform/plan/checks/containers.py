@@ -9,7 +9,7 @@ from itertools import chain, count
 from pathlib import PurePath
 from typing import NamedTuple
 
-from loadbalancer.api.commands import Command, Message
+from loadbalancer.api.commands import Command
 from loadbalancer.api.consent import Cost
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.findings import Finding, Kind
@@ -18,7 +18,7 @@ from loadbalancer.artifacts.folders.file_kinds import DATABASE_DIRECTORY_MARKERS
 from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.values.data_paths import is_covered
 from loadbalancer.config.values.mounts import list_data_mounts, parse_mount
-from loadbalancer.fleet.model.container_data import ContainerData, NewVolume, WrittenFile
+from loadbalancer.fleet.model.container_data import MOVE_DIRECTORY, ContainerData, NewVolume, WrittenFile
 from loadbalancer.platform.plan.checks.advice import (
     MAX_LISTED_PATHS,
     advise_on_discarding,
@@ -228,7 +228,7 @@ def _advise_on_keeping(service: str, files: Sequence[WrittenFile], settings: Dat
             return _advise_on_hidden_files(file.directory)
 
     among_code = [file for file in files if file.directory is None]
-    directories = {file.directory or file.path.parent / "data" for file in files}
+    directories = {file.directory or file.path.parent / MOVE_DIRECTORY for file in files}
     outermost = sorted(path for path in directories if not is_covered(path, directories - {path}))
     value = [volume for volume in settings.volumes if PurePath(parse_mount(volume).target) not in outermost]
     for path in outermost:
@@ -284,18 +284,17 @@ def _advise_on_move(service: str, files: Sequence[WrittenFile], key: str, deploy
             pattern = f"*{shlex.quote(file.path.suffix)}"
         names.setdefault(file.path.parent, {})[pattern] = None
 
-    script = " && ".join(format_move(directory, patterns, "data") for directory, patterns in names.items())
-    places = ", ".join(f"{directory / 'data'}/" for directory in names)
+    script = " && ".join(format_move(directory, patterns) for directory, patterns in names.items())
+    places = ", ".join(f"{directory / MOVE_DIRECTORY}/" for directory in names)
 
-    # Maintenance mode keeps visitors from writing to the old place meanwhile. It must outlast a failed
-    # deployment, because the old version then runs in a new container, which has nothing there.
+    # Maintenance mode keeps visitors from writing to the old place meanwhile.
     return Remedy(
         f"a volume cannot keep a file that lies among the code, so change the program to use {places}, set "
-        f"`{key}` (the old version finds nothing in the old place, so if the deployment fails, repeat it "
-        "with --yes before you resume), and run",
+        f"`{key}`, and run",
         Command("pause", ["--maintenance"], service),
         Command("exec", ["--", "sh", "-c", script], service),
-        Message(deploy, " && ", Command("resume", service=service)),
+        deploy,
+        Command("resume", service=service),
     )
 
 

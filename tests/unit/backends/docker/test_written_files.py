@@ -172,7 +172,6 @@ async def test_file_without_a_telling_name_is_judged_by_its_header(contents: byt
 async def test_database_among_the_code_must_move() -> None:
     note = get_note(await inspect("/app/db.sqlite3"))
     assert [command["name"] for command in note["commands"]] == ["pause", "exec", "up", "resume"]
-    assert "loadbalancer up && loadbalancer resume" in note["message"]
 
 
 async def test_settings_count_but_collected_assets_do_not() -> None:
