@@ -230,25 +230,30 @@ def _advise_on_keeping(service: str, files: Sequence[WrittenFile], settings: Dat
     among_code = [file for file in files if file.directory is None]
     directories = {file.directory or file.path.parent / MOVE_DIRECTORY for file in files}
     outermost = sorted(path for path in directories if not is_covered(path, directories - {path}))
-    value = [volume for volume in settings.volumes if PurePath(parse_mount(volume).target) not in outermost]
+
+    # A named volume may already have the data, as after a failed attempt. Only an anonymous one gives way.
+    mounts = {volume: parse_mount(volume) for volume in settings.volumes}
+    kept = {
+        text: mount
+        for text, mount in mounts.items()
+        if mount.source or PurePath(mount.target) not in outermost
+    }
+    added: list[str] = []
     for path in outermost:
-        taken = {*settings.existing_volumes, *(parse_mount(volume).source for volume in value)}
-        value.append(f"{_choose_volume_name(service, path, taken)}:{path}")
-    key = f"volume = {json.dumps(value, ensure_ascii=False)}"
+        if all(PurePath(mount.target) != path for mount in kept.values()):
+            taken = {*settings.existing_volumes, *(parse_mount(volume).source for volume in (*kept, *added))}
+            added.append(f"{_choose_volume_name(service, path, taken)}:{path}")
+    key = f"volume = {json.dumps([*kept, *added], ensure_ascii=False)}"
 
     if settings.to_seed is None:
-        steps = f"set {key}"
-        if settings.is_compose:
-            steps = _describe_compose_volumes(value[-len(outermost) :])
+        steps = ["copy it out with `docker cp`"]
+        if added:
+            steps.append(_describe_compose_volumes(added) if settings.is_compose else f"set {key}")
         if among_code:
-            steps += f", make the program use {list_paths([f'{path}/' for path in outermost])}"
-        return f"to keep it, copy it out with `docker cp`, {steps}, and copy it back after the deployment"
+            steps.append(f"make the program use {list_paths([f'{path}/' for path in outermost])}")
+        return f"to keep it, {', '.join(steps)}, and copy it back after the deployment"
 
     if among_code:
-        # After a failed attempt, the volume for the new place exists, and another one would start empty.
-        mounted = {PurePath(mount.target) for mount in map(parse_mount, settings.volumes) if mount.source}
-        if mounted.issuperset(outermost):
-            key = f"volume = {json.dumps([*settings.volumes], ensure_ascii=False)}"
         return _advise_on_move(service, among_code, key, settings.make_deploy_command())
 
     return Remedy(

@@ -295,3 +295,20 @@ async def test_move_keeps_the_volume_that_its_new_place_already_has() -> None:
     settings = DataSettings(["shop-data:/app/data"], to_seed=[], existing_volumes=["shop-data"])
     (note,) = to_notes(check_containers("shop", [await inspect("/app/app.db")], settings))
     assert 'volume = ["shop-data:/app/data"]' in note["message"]
+
+
+@pytest.mark.parametrize("settings", [{"to_seed": []}, {}, {"is_compose": True}])
+async def test_advice_adds_only_the_volumes_that_are_missing(settings) -> None:
+    data = await inspect("/app/app.db", "/data/rows.db")
+    (note,) = to_notes(check_containers("shop", [data], DataSettings(["db:/app/data", "/data"], **settings)))
+
+    kept = [] if "is_compose" in settings else ["db:/app/data"]
+    assert json.dumps([*kept, "shop-data:/data"]) in note["message"]
+
+
+async def test_compose_file_that_has_the_volume_needs_no_edit() -> None:
+    settings = DataSettings(["db:/app/data"], is_compose=True)
+    (note,) = to_notes(check_containers("shop", [await inspect("/app/app.db")], settings))
+
+    assert "`volumes`" not in note["message"]
+    assert "use /app/data/" in note["message"]
