@@ -94,6 +94,12 @@ def test_copy_of_the_data_starts_without_a_stale_pid_file(lb: DockerBalancer) ->
     assert READY_MARKER in docker("diff", *ids.values()), "what its start has written is no data"
 
 
+def test_restart_waits_for_the_copy_of_a_container_that_cannot_start_again(lb: DockerBalancer) -> None:
+    write(lb, "orders.json", "server.pid")
+    run(lb, "restart")
+    assert (serves(lb, "orders.json"), serves(lb, "server.pid")) == (True, False)
+
+
 def test_status_names_the_command_that_starts_without_broken_data(lb: DockerBalancer, fleet: str) -> None:
     write(lb, "broken.json")
     docker("kill", *lb.names)

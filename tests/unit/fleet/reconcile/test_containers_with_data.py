@@ -1,9 +1,12 @@
 """A second container takes the place of a running one only if that has no data."""
 
+from contextlib import nullcontext
 from functools import partial
 
 import pytest
 
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from tests.support.fleet.fakes import FakeBackend, advance_time, now, running_fleet, running_service
 from tests.support.fleet.programs import TIMED_OUT, Program, ProgramBackend, returning
@@ -71,6 +74,24 @@ async def test_stopped_container_waits_until_another_one_has_served():
         assert crashed.id in backend.suspended
         await advance_time(10)
         assert not backend.suspended
+
+
+@pytest.mark.parametrize(
+    ("has_data", "failures", "succeeds"), [(True, 2, True), (True, 3, False), (False, 1, False)]
+)
+async def test_restart_with_data_fails_only_if_its_copy_has_failed_too(has_data, failures, succeeds):
+    backend = make_backend(has_data=has_data)
+    start, lifetimes = backend.start, iter([0.1] * failures)
+
+    async def start_or_fail(instance):
+        backend.next_program.lifetime = next(lifetimes, None)
+        await start(instance)
+
+    async with running_fleet(backend, replicas=1, spec=ServiceSpec(update_order="stop-first")) as (pool, _):
+        backend.start = start_or_fail
+        with nullcontext() if succeeds else pytest.raises(BackendError):
+            await pool.restart("Server-1")
+        assert (pool.replica_set.replicas[0].serving_instance is not None) == succeeds
 
 
 async def test_only_the_next_start_after_a_fresh_restart_leaves_the_files_behind():
