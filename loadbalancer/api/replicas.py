@@ -14,6 +14,8 @@ class MemberList(TypedDict):
     replicas: list[str]
     is_finishing_job: NotRequired[bool]
     """Present after a restart if the worker is replaced only once it has finished its job."""
+    is_reused: NotRequired[bool]
+    """Present after a restart if the replica runs in a kept container, as when it has saved its data late."""
 
 
 class ReplicaState(TypedDict):

@@ -14,9 +14,9 @@ from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.docker.anonymous_volumes import remove_anonymous_volumes
 from tests.support.docker.balancer import DockerBalancer
-from tests.support.docker.engine import list_containers
+from tests.support.docker.engine import ID_FORMAT, list_containers
 from tests.support.docker.user_project import BASE_IMAGE
-from tests.support.harness import CommandResult, loadbalancer
+from tests.support.harness import CommandResult, eventually, loadbalancer
 from tests.support.shop_project import get, run_in
 
 APP = """\
@@ -290,6 +290,21 @@ def test_volume_gets_what_the_program_saves_when_it_stops(notes: Notes) -> None:
 
     assert failed.returncode == 1
     assert notes.add() == ["saved"]
+
+
+def test_restart_returns_to_a_container_that_saves_only_when_it_stops(notes: Notes) -> None:
+    notes.build(stop_signal="SIGTERM")
+    assert_succeeds(notes.up())
+    first = list_containers(f"{notes.name}.{notes.name}", ID_FORMAT)
+
+    result = notes.run("restart")
+    assert_succeeds(result)
+    assert "serves again" in result.stderr
+    assert notes.add() == ["saved"]
+    eventually(lambda: list_containers(f"{notes.name}.{notes.name}", ID_FORMAT) == first, "only it runs")
+
+    assert_succeeds(notes.run("restart"))
+    assert notes.add() == ["saved", "saved"]
 
 
 def test_failed_copy_starts_the_same_container_again(notes: Notes) -> None:

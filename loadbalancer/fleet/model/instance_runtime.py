@@ -54,6 +54,7 @@ class InstanceRuntime:
         must_pass_healthcheck: Whether the instance has yet to pass a `healthcheck` that its deployment
             requires. See `fleet.health.container_healthcheck`.
         is_fresh: Whether the instance starts without the files of the replica's earlier containers.
+        reuses_kept: Whether it takes the replica's last kept container, even beside one of the same version.
     """
 
     identity: ReplicaIdentity
@@ -67,6 +68,7 @@ class InstanceRuntime:
     job_label: str = field(default="", kw_only=True)
     must_pass_healthcheck: bool = field(default=False, kw_only=True)
     is_fresh: bool = field(default=False, kw_only=True)
+    reuses_kept: bool = field(default=False, kw_only=True)
 
     # State set by the backend.
     id: str = ""

@@ -176,6 +176,11 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
                 worker.hostname == hostname and worker.is_finishing_job for worker in pool.replica_set.workers
             ):
                 result["is_finishing_job"] = True
+            if any(
+                one.is_reused and one.identity.hostname == hostname
+                for one in pool.replica_set.list_instances()
+            ):
+                result["is_reused"] = True
             return success_response(result)
 
         command = pool.describe_restart(hostname)

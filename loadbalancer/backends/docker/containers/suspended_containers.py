@@ -123,7 +123,7 @@ class SuspendedContainers:
         self._stopped_by_user.pop(instance.identity, None)
 
         details = await self._choose(instance)
-        if details is None and not (has_sibling or instance.is_fresh):
+        if details is None and (instance.reuses_kept or not (has_sibling or instance.is_fresh)):
             details = await self._reuse_kept(instance)
         if details is None:
             return None

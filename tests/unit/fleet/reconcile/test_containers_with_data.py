@@ -1,5 +1,6 @@
 """A second container takes the place of a running one only if that has no data."""
 
+import asyncio
 from contextlib import nullcontext
 from functools import partial
 
@@ -92,6 +93,59 @@ async def test_restart_with_data_fails_only_if_its_copy_has_failed_too(has_data,
         with nullcontext() if succeeds else pytest.raises(BackendError):
             await pool.restart("Server-1")
         assert (pool.replica_set.replicas[0].serving_instance is not None) == succeeds
+
+
+class SavingBackend(ProgramBackend):
+    """Its programs save their data when they stop, and those of `writers` also before."""
+
+    def __init__(self, writers=()):
+        super().__init__(Program(boot_seconds=1, stop_seconds=2))
+        self.writers, self.launched = writers, []
+
+    async def start(self, instance):
+        async def has_data():
+            return instance.exited.done() or self.launched.index(instance) in self.writers
+
+        self.launched.append(instance)
+        self.next_program.inspector = {"is_resumable": lambda: True, "has_data": has_data}
+        await super().start(instance)
+        if instance.reuses_kept:
+            instance.mark_reused()
+
+
+@pytest.mark.parametrize(
+    ("replicas", "fresh", "order", "reused"),
+    [
+        (1, False, "start-first", [False, True]),
+        (1, True, "start-first", [False]),
+        (1, False, "stop-first", [False]),
+        (2, False, "start-first", [False]),
+    ],
+)
+async def test_restart_returns_to_the_only_container_if_it_saves_late(replicas, fresh, order, reused):
+    backend = SavingBackend()
+    async with running_fleet(backend, replicas=replicas, spec=ServiceSpec(update_order=order)) as (pool, _):
+        await pool.restart("Server-1", fresh=fresh)
+        assert [instance.is_reused for instance in backend.launched[replicas:]] == reused
+
+        await advance_time(10)
+        backend.crash("Server-1")
+        await advance_time(10)
+        assert not backend.instance().reuses_kept
+
+
+@pytest.mark.parametrize(("writers", "lifetime", "starts"), [([1], None, 2), ([], 0.1, 3)])
+async def test_restart_fails_if_it_cannot_return_to_data_that_was_saved_late(writers, lifetime, starts):
+    backend = SavingBackend(writers)
+    async with running_fleet(backend, replicas=1) as (pool, _):
+        restart = asyncio.ensure_future(pool.restart("Server-1"))
+        await advance_time(2)
+        backend.next_program.lifetime = lifetime
+
+        with pytest.raises(BackendError, match="without the data"):
+            await restart
+        assert len(backend.launched) == starts
+        assert pool.replica_set.replicas[0].serving_instance is backend.launched[1]
 
 
 async def test_only_the_next_start_after_a_fresh_restart_leaves_the_files_behind():
