@@ -7,6 +7,7 @@ file in the container, which survives whatever the container's other files survi
 import asyncio
 import math
 from contextlib import suppress
+from weakref import WeakValueDictionary
 
 from aiodocker import Docker
 
@@ -35,6 +36,8 @@ class StartupTracker:
         self._with_data: set[str] = set()
         self._last_inspections: dict[str, asyncio.Task[ContainerData]] = {}
         """The inspection of each container that is starting again, until it is ready."""
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        """Keep the inspections of each container apart. See `writable_layer.list_changes`."""
         self._inspection_tasks = BackgroundTasks()
         self._marker_tasks = BackgroundTasks()
 
@@ -86,9 +89,10 @@ class StartupTracker:
     ) -> ContainerData:
         """Like `inspect_container`, but it also knows the times that no marker has."""
         ready_at = self._ready_times.get(container_id)
-        data = await inspect_container(
-            docker, container_id, name, rules, uses_own_name=uses_own_name, ready_at=ready_at
-        )
+        async with self._locks.setdefault(container_id, asyncio.Lock()):
+            data = await inspect_container(
+                docker, container_id, name, rules, uses_own_name=uses_own_name, ready_at=ready_at
+            )
         if data.files:
             self._with_data.add(container_id)
         return data

@@ -59,3 +59,17 @@ async def test_slow_inspection_still_serves_a_failed_start_but_not_a_later_crash
 
     tracker.record_ready(None, "id")
     assert not await tracker.was_empty("id")
+
+
+@pytest.mark.parametrize(("ids", "seconds"), [("aa", 2), ("ab", 1)])
+async def test_inspections_of_one_container_do_not_overlap(monkeypatch, ids, seconds):
+    async def inspect_container(*_, **__):
+        await asyncio.sleep(1)
+        return NO_DATA
+
+    monkeypatch.setattr(startup, "inspect_container", inspect_container)
+    tracker, clock = startup.StartupTracker(), asyncio.get_running_loop().time
+
+    began_at = clock()
+    await asyncio.gather(*(tracker.inspect(None, id, "", ContainerRules()) for id in ids))
+    assert clock() - began_at == pytest.approx(seconds)
