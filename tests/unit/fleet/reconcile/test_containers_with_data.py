@@ -10,7 +10,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from tests.support.fleet.fakes import FakeBackend, advance_time, now, running_fleet, running_service
-from tests.support.fleet.programs import TIMED_OUT, Program, ProgramBackend, returning
+from tests.support.fleet.programs import COMPOSE, TIMED_OUT, Program, ProgramBackend, returning, with_worker
 
 pytestmark = [pytest.mark.usefixtures("no_tracebacks"), pytest.mark.virtual_time]
 
@@ -78,9 +78,15 @@ async def test_stopped_container_waits_until_another_one_has_served():
 
 
 @pytest.mark.parametrize(
-    ("has_data", "failures", "succeeds"), [(True, 2, True), (True, 3, False), (False, 1, False)]
+    ("has_data", "spec", "failures", "succeeds"),
+    [
+        (True, None, 2, True),
+        (True, None, 3, False),
+        (False, COMPOSE, 1, True),
+        (False, ServiceSpec(update_order="stop-first"), 1, False),
+    ],
 )
-async def test_restart_with_data_fails_only_if_its_copy_has_failed_too(has_data, failures, succeeds):
+async def test_restart_in_place_fails_only_if_a_new_container_fails_too(has_data, spec, failures, succeeds):
     backend = make_backend(has_data=has_data)
     start, lifetimes = backend.start, iter([0.1] * failures)
 
@@ -88,7 +94,7 @@ async def test_restart_with_data_fails_only_if_its_copy_has_failed_too(has_data,
         backend.next_program.lifetime = next(lifetimes, None)
         await start(instance)
 
-    async with running_fleet(backend, replicas=1, spec=ServiceSpec(update_order="stop-first")) as (pool, _):
+    async with running_fleet(backend, replicas=1, spec=spec) as (pool, _):
         backend.start = start_or_fail
         with nullcontext() if succeeds else pytest.raises(BackendError):
             await pool.restart("Server-1")
@@ -146,6 +152,15 @@ async def test_restart_fails_if_it_cannot_return_to_data_that_was_saved_late(wri
             await restart
         assert len(backend.launched) == starts
         assert pool.replica_set.replicas[0].serving_instance is backend.launched[1]
+
+
+async def test_restart_does_not_wait_for_the_exit_of_a_worker():
+    backend = SavingBackend()
+    async with running_fleet(backend, replicas=1, spec=with_worker()) as (pool, _):
+        await advance_time(30)
+        old = backend.instance("worker-1")
+        await pool.restart("worker-1")
+        assert not old.exited.done()
 
 
 async def test_only_the_next_start_after_a_fresh_restart_leaves_the_files_behind():
