@@ -1,6 +1,6 @@
 """Finds exclusions that do not exclude what they plainly name. No I/O.
 
-Such a pattern keeps its meaning, because honoring it could remove files that a running site needs.
+Such a pattern is refused and not honored, because a guess could remove files that a running site needs.
 """
 
 import json
@@ -15,25 +15,31 @@ from pathspec import GitIgnoreSpec
 def check_exclusions(
     patterns: Sequence[str], top: Path, selected: Collection[str], excluded: Collection[str]
 ) -> Iterator[str]:
-    """Yield a warning for each pattern that cannot match, or that misses a file because of its syntax.
+    """Yield a problem for each pattern that misses a selected file because of its syntax.
 
     Args:
         top: The absolute path of the folder.
         selected: The paths that are uploaded.
         excluded: The paths that the patterns have excluded.
     """
+    # The user has asked for the files that an exception names.
+    exceptions = [pattern for pattern in patterns if pattern.startswith("!")]
+
     for pattern in patterns:
-        if pattern.startswith("!") or _find_match([pattern], excluded):
+        if pattern in exceptions or _find_match([pattern], excluded):
             continue
 
-        subject = json.dumps(pattern, ensure_ascii=False)
         for reading in _list_readings(pattern, top):
-            if reading != [pattern] and (path := _find_match(reading, selected)):
-                yield f"{subject} matches nothing, so {path} is uploaded; write {json.dumps(reading)}"
+            if reading != [pattern] and (path := _find_match([*reading, *exceptions], selected)):
+                yield (
+                    f"the exclusion {_quote(pattern)} matches nothing, so {path} would be uploaded; write "
+                    f"{_quote(reading)}, or if the site needs that file, remove the exclusion"
+                )
                 break
-        else:
-            if re.search(r"(^|/)\.\.?(/|$)|//|^~/|\$\{", pattern):
-                yield f'{subject} cannot match; write a plain path within the folder, such as "/notes"'
+
+
+def _quote(value: object) -> str:
+    return json.dumps(value, ensure_ascii=False)
 
 
 def _list_readings(pattern: str, top: Path) -> Iterator[list[str]]:

@@ -37,10 +37,9 @@ def test_the_files_stay_and_the_suggestion_works(site, pattern, meant):
     assert len(select_files(site, exclude=meant).entries) < len(FILES)
 
 
-def test_a_pattern_that_cannot_match_needs_no_file(site):
-    assert select_files(site, exclude=["./absent"]).missed_exclusions
-
-
-@pytest.mark.parametrize("pattern", ["/notes", "old notes", "*.absent", "!./index.html"])
-def test_an_ordinary_pattern_gets_no_warning(site, pattern):
-    assert not select_files(site, exclude=[pattern]).missed_exclusions
+@pytest.mark.parametrize(
+    "patterns",
+    [["/notes"], ["old notes"], ["*.absent"], ["./absent"], ["!./index.html"], ["*.SQL", "!dump.sql"]],
+)
+def test_a_pattern_that_misses_no_file_is_accepted(site, patterns):
+    assert not select_files(site, exclude=patterns).missed_exclusions

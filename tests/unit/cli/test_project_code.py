@@ -41,6 +41,15 @@ def test_error_names_the_key_but_not_its_value(tmp_path: Path, options: str, men
     assert "31337" not in message
 
 
+def test_an_exclusion_that_misses_its_file_is_refused(tmp_path, monkeypatch):
+    with pytest.raises(CommandError) as raised:
+        list_uploaded_files(write_project(tmp_path, 'folder.exclude = "./app.py"'), monkeypatch)
+    assert_mentions(raised.value.message, "[service.shop]", '["/app.py"]')
+
+    file = write_project(tmp_path, 'folder.exclude = ["/app.py"]')
+    assert "app.py" not in list_uploaded_files(file, monkeypatch)
+
+
 @pytest.mark.parametrize("key", ["", 'procfile = "Procfile"'], ids=["implied", "named"])
 @pytest.mark.parametrize(("data", "cause"), [(b"web: echo \xe4", "UTF-8"), (b"web: a\nweb: b", "line 2")])
 def test_an_invalid_procfile_is_refused_before_the_plan(tmp_path, key, data, cause):
