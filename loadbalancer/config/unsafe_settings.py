@@ -16,6 +16,7 @@ from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.config.access_controls import RESTRICTING_OPTIONS
 from loadbalancer.config.commands import check_commands
 from loadbalancer.config.ineffective_controls import check_controls
+from loadbalancer.config.lints.placeholders import is_unexpanded_variable
 from loadbalancer.config.options.data import DataOptions
 from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.options.routes import RouteSettings
@@ -101,10 +102,19 @@ def _advise_on_key(key: str) -> str:
     )
 
 
+def _advise_on_reference(variable: str) -> str:
+    return (
+        f"nothing expands the reference in {variable}, so the program would get that text as the value; to "
+        f'take the value from the environment, write env = ["{variable}"], or set it in an env-file; if you '
+        "mean the text, put it in single quotes there"
+    )
+
+
 def _check_entries(
     options: BaseModel, env_sources: Collection[str], path: str = "", label: str = ""
 ) -> Iterator[tuple[str, str]]:
-    """Yield a problem for each guarded key among the variables, labels and headers of a table.
+    """Yield a problem for each guarded key among the variables, labels and headers of a table, and for each
+    variable that has a placeholder for its value.
 
     Args:
         path: The keys that lead to the table, as in `process.worker.`.
@@ -114,9 +124,13 @@ def _check_entries(
         option = to_key(DOCUMENTED_NAMES.get(name, name))
         for entry in getattr(options, name) or ():
             key = entry.partition(separator)[0]
-            is_literal = (name == "env" and label + key in env_sources) or _ALLOW_HEADER.fullmatch(entry)
-            if _is_guarded(key) and not is_literal:
+            if (name == "env" and label + key in env_sources) or _ALLOW_HEADER.fullmatch(entry):
+                continue
+
+            if _is_guarded(key):
                 yield path + option, f"{_advise_on_key(key)}; {_LITERAL_ADVICE[option]}"
+            elif name == "env" and is_unexpanded_variable(entry):
+                yield path + option, _advise_on_reference(key)
 
     for kind in sorted(TABLE_OPTIONS):
         for name, table in getattr(options, kind, {}).items():

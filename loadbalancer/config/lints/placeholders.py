@@ -38,6 +38,8 @@ _PLACEHOLDER_TOKEN = re.compile(
     re.VERBOSE,
 )
 
+_SECRET_NAME = re.compile(r"(?:SECRET|PASSWORD|PASSWD|TOKEN|SALT|_PASS|_KEY|_KEY_BASE)$", re.IGNORECASE)
+
 _LITERAL_PROBLEM = "has a placeholder, which is not expanded and stays literal text; write the value itself"
 
 
@@ -50,10 +52,26 @@ def describe_header_placeholder(value: str) -> str:
     return _LITERAL_PROBLEM if _HEADER_TEMPLATE.search(value) else describe_placeholder(value)
 
 
+def is_secret_name(variable: str) -> bool:
+    return bool(_SECRET_NAME.search(variable))
+
+
+def is_unexpanded_variable(assignment: str) -> bool:
+    """Return whether an entry of `env` is nothing but a reference that was surely meant to be expanded.
+
+    That holds for a secret, which anyone could then guess, and for a reference to the variable itself. Any
+    other may be meant for the application, as Spring's `SERVER_PORT=${PORT}` is.
+    """
+    name, _, value = assignment.partition("=")
+    if not _VARIABLE.fullmatch(value):
+        return False
+    return is_secret_name(name) or name in re.findall(r"\w+", value)
+
+
 def describe_env_reference(assignment: str) -> str:
     """Check an entry of `env`. Templates other than variables are usually meant for the application."""
     name, _, value = assignment.partition("=")
-    if not _VARIABLE.search(value):
+    if not _VARIABLE.search(value) or is_unexpanded_variable(assignment):  # `unsafe_settings` refuses that.
         return ""
     return (
         f"the reference in {name} is deployed as literal text; to take the value from the environment, write "

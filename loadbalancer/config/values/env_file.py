@@ -21,6 +21,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import reduce
 
+from loadbalancer.config.lints.placeholders import is_secret_name
 from loadbalancer.config.values.masked_names import is_base64_line, is_full_base64_line
 from loadbalancer.config.values.validators import RESERVED_VARIABLES, is_variable_name
 
@@ -42,6 +43,11 @@ _ASSIGNMENT_LINE = re.compile(r"\n(?:export )?[A-Z_][A-Z0-9_]*=[^=\n]")
 
 _COMMAND = re.compile(r"""("?)\$\(.*\)\1(?:\s+#.*)?""")
 """Matches the raw text of a value that a shell would replace with the output of a command."""
+
+_COMMAND_NOT_RUN = (
+    "a $(command) is not run, so the value is that text; write the command's output there, or use single "
+    "quotes for a literal value"
+)
 
 _NO_ASSIGNMENT = (
     "is not of the form NAME=VALUE; if it continues a value, put quotes around that whole value, and "
@@ -86,7 +92,7 @@ class ParsedEnvFile:
         enclosing: Variables whose quoted value has a line that looks like another variable.
         errors: A message for each line of which a part was dropped or misread. It never has a value.
         comments: Variables whose value is nothing but what looks like a comment.
-        commands: Variables whose value is nothing but a `$(command)`.
+        commands: Variables whose value is nothing but a `$(command)`. For a secret, that is an error.
         base64_lines: The number of each first line that may continue a Base64 value.
     """
 
@@ -116,10 +122,7 @@ class ParsedEnvFile:
                 "move the comment to a line of its own, or put quotes around a value that starts with #"
             )
         if self.commands:
-            warnings.append(
-                f"{file}: {', '.join(self.commands)}: a $(command) is not run, so the value is that text; "
-                "write the command's output there, or use single quotes for a literal value"
-            )
+            warnings.append(f"{file}: {', '.join(self.commands)}: {_COMMAND_NOT_RUN}")
 
         warnings += (
             f"{file}: line {line} may continue the Base64 value above it, which is then cut short; put "
@@ -284,7 +287,10 @@ def _note_surprises(parsed: ParsedEnvFile, head: re.Match[str], raw: str, value:
     if raw.startswith("#") and any(map(str.isspace, head[0][-1] + value)):
         parsed.comments.append(name)
     elif _COMMAND.fullmatch(raw):
-        parsed.commands.append(name)
+        if is_secret_name(name):
+            parsed.errors.append(f"{name} could be guessed: {_COMMAND_NOT_RUN}")
+        else:
+            parsed.commands.append(name)
     elif scope.has_replaced_bare:
         parsed.changed.append(name)
 

@@ -42,7 +42,7 @@ def test_destination_shares_a_volume_only_if_its_own_file_says_so(key: str) -> N
 
 def test_unexpanded_references_cause_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KEY", "value")
-    service = read({"lb.toml": '[service.a]\nenv = {KEY = "${KEY}"}'})
+    service = read({"lb.toml": '[service.a]\nenv = {KEY = "a-${KEY}"}'})
     assert_mentions(" ".join(service.notices), 'env = ["KEY"]')
     service = read({"lb.toml": '[service.a]\nenv = ["KEY"]\ncommand = "a $PORT"'})
     assert (service.notices, service.options["env"]) == ([], ["KEY=value"])

@@ -108,11 +108,11 @@ def test_ordinary_line_gets_no_warning(tmp_path, line):
     ],
 )
 def test_warns_of_a_value_that_is_only_a_comment_or_a_command(text, value, kind):
-    parsed = parse_env_file(f"TOKEN={text}\n", {})
-    assert (parsed.values, getattr(parsed, kind)) == ({"TOKEN": value}, ["TOKEN"])
+    parsed = parse_env_file(f"MASTER={text}\n", {})
+    assert (parsed.values, getattr(parsed, kind)) == ({"MASTER": value}, ["MASTER"])
 
     (warning,) = parsed.list_warnings("env")
-    assert warning.startswith("env: TOKEN: ")
+    assert warning.startswith("env: MASTER: ")
     assert value not in warning
 
 

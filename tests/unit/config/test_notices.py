@@ -184,7 +184,7 @@ def test_a_private_path_of_another_type_is_refused(value):
 
 async def test_the_server_leaves_a_projects_variables_alone():
     """They may come from a file. A null, as YAML allows it, is no value either."""
-    options = {"command": "app", "env": ["PASSWORD=${A}"], "bake": None}
+    options = {"command": "app", "env": ["URL=${A}"], "bake": None}
     request = ProjectRequest.model_validate({"services": {"shop": {"options": options}}})
     assert not (await run_in_steps(load_project(request, GlobalOptions()))).notices
 

@@ -68,6 +68,35 @@ def test_key_below_another_table_is_refused(command, header, line):
     assert_refused(command, f"{SHOP}{header}\n{line}", line.split()[0], MOVE)
 
 
+@pytest.mark.parametrize("command", [apply, up])
+@pytest.mark.parametrize("header", ["", WORKER])
+@pytest.mark.parametrize(
+    "variable",
+    ["SECRET_KEY=${KEY}", "DB_PASSWORD=$PW", "API_TOKEN=$(cat token)", "DEBUG=${DEBUG:-hunter2}"],
+)
+def test_a_reference_in_place_of_a_value_is_refused(command, header, variable):
+    name, _, value = variable.partition("=")
+    assert_refused(command, f"{SHOP}{header}env = ['{variable}']", f'env = ["{name}"]')
+
+    Path(".env").write_text(f"{name}='{value}'\n")
+    command(f'{SHOP}{header}env-file = ".env"')
+
+
+@pytest.mark.parametrize("command", [apply, up])
+def test_a_command_in_place_of_a_secret_is_refused_in_an_env_file_too(command):
+    Path(".env").write_text("SECRET_KEY=$(pass show hunter2)\n")
+    assert_refused(command, f'{SHOP}env-file = ".env"', "SECRET_KEY", "single quotes")
+
+    Path(".env").write_text("OWNER=$(id -u)\n")
+    command(f'{SHOP}env-file = ".env"')
+
+
+@pytest.mark.parametrize("command", [apply, up])
+@pytest.mark.parametrize("variable", ["SERVER_PORT=${PORT}", "DB_PASSWORD=a-$WORD", "KEY_FORMAT=${name}"])
+def test_a_reference_that_the_program_may_expand_is_accepted(command, variable):
+    command(f"{SHOP}env = ['{variable}']\nlabel = ['my.TOKEN=${{TOKEN}}']")
+
+
 @pytest.mark.parametrize("table", ["build", "build.args", "folder"])
 def test_up_checks_the_tables_that_it_does_not_send(table):
     assert_refused(up, f"[service.shop.{table}]\n{VOLUME}", "volume", MOVE)
