@@ -146,7 +146,7 @@ class Events:
         assert self.lb.call("DELETE", "/rm", {"n": 1, "hostnames": [replica]}).status == 200
 
     def scale_up(self):
-        assert_succeeds(self.site.run("scale", str(len(self.lb.members()) + 1)))
+        assert_succeeds(self.site.run("scale", str(len(self.lb.members()) + 1), "--yes"))
 
     def scale_down_without_consent(self):
         assert self.site.run("scale", "0").error_code is ErrorCode.CONFIRMATION_REQUIRED

@@ -1,7 +1,7 @@
 """Looks into the containers that a command would remove. `plan.checks.containers` says what it finds.
 
-A plan gets its facts from `list_inspections`. A backup calls `inspect_replicas`. A restart that nobody has
-ordered asks `find_data_loss`, and the autoscaler asks `find_scale_down_loss`.
+A plan gets its facts from `list_inspections` and `inspect_multiplied`. A backup calls `inspect_replicas`. A
+restart that nobody has ordered asks `find_data_loss`, and the autoscaler asks `find_scale_down_loss`.
 """
 
 import asyncio
@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import PurePath
 
 from loadbalancer.api.problems import Problem
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
+from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.values.mounts import (
     list_added_mounts,
     list_data_mounts,
@@ -76,6 +76,31 @@ def list_inspections(
             yield inspect_replicas(
                 service, leaving, pool.running_spec if is_restart else None, is_restart=is_restart
             )
+
+
+def inspect_multiplied(
+    plan: ChangePlan, services: Mapping[str, Service], make_backend: Callable[[ServiceEntry], FullBackend]
+) -> Iterator[Awaitable[InspectedContainers]]:
+    """Yield an inspection for each single web replica that keeps its container, and gets a second one."""
+    for edit in plan.edits:
+        desired, options = edit.observed.desired, edit.entry.options
+        if not (edit.change and desired) or edit.replaces_replicas or options.container_template:
+            continue
+
+        # A count from `scale` stays, unless `replicas` is edited.
+        count = options.fixed_replicas or 0
+        if len(desired.members) == 1 < count and count != desired.applied_replicas:
+            if service := services.get(edit.name):
+                members = service.pool.replica_set.members()
+                yield inspect_replicas(service, members, disposable=options.disposable)
+            else:
+                yield _inspect_survivors(make_backend(edit.entry), edit.entry, desired)
+
+    for name, change in plan.request.replicas.items():
+        if (service := services.get(name)) is not None:
+            members = service.pool.replica_set.members()
+            if len(members) == 1 < change.counts.get(WEB, 0):
+                yield inspect_replicas(service, members)
 
 
 async def _inspect_edit(

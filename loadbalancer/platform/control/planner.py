@@ -143,6 +143,9 @@ class Planner:
     ) -> Facts:
         inspections = container_facts.list_inspections(plan, services, self._make_closed_backend)
         containers = await asyncio.gather(*inspections)
+        multiplied = await asyncio.gather(
+            *container_facts.inspect_multiplied(plan, services, self._make_closed_backend)
+        )
 
         running = {
             name: observe_running(services[name]) for name in plan.request.replicas if name in services
@@ -151,7 +154,7 @@ class Planner:
             if edit.change is not None and edit.name in services:
                 running[edit.name] = observe_running(services[edit.name])
                 await yield_if_needed()
-        return replace(facts, containers=containers, running=running)
+        return replace(facts, containers=containers, multiplied=multiplied, running=running)
 
 
 def list_serving(controllers: Mapping[str, ServiceController]) -> dict[str, ServingService]:

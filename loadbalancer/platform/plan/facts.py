@@ -76,11 +76,12 @@ class Switch:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """All that was inspected for one plan. The last two fields are empty if it leaves out the replicas.
+    """All that was inspected for one plan. The last three fields are empty if it leaves out the replicas.
 
     Args:
         data: For each service that is edited, or that the request removes, by name.
         containers: Those that the change removes.
+        multiplied: The single web containers beside which it starts further ones.
         running: The existing services that are edited, scaled or restarted, by name.
     """
 
@@ -88,4 +89,5 @@ class Facts:
     switches: Sequence[Switch] = ()
 
     containers: Sequence[InspectedContainers] = ()
+    multiplied: Sequence[InspectedContainers] = ()
     running: Mapping[str, RunningService] = field(default_factory=dict)

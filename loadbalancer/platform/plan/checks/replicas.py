@@ -1,6 +1,6 @@
-"""Finds the files and the work that are lost with the replicas that a change replaces. No I/O."""
+"""Finds the files and the work that are lost with a replaced replica, or that an added one lacks. No I/O."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
@@ -8,22 +8,36 @@ from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.config.services import runs_only_sample_code
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.plan.change import ChangePlan, Edit
-from loadbalancer.platform.plan.checks.containers import check_containers
+from loadbalancer.platform.plan.checks.containers import InspectedContainers, check_containers
 from loadbalancer.platform.plan.facts import Switch
 
 _DEPLOY_FIRST = "this command does not read the file, so deploy such an edit first"
+_SPLIT = "that the visitors of another replica would not see"
 
 
 def check_written_files(plan: ChangePlan) -> Iterator[Finding]:
     for inspected in plan.facts.containers:
-        # A sample's files are of no value, and a guest may replace its containers.
-        service = plan.before.get(inspected.service or DEFAULT_SERVICE)
-        is_sample = service is not None and service.spec is not None and runs_only_sample_code(service.spec)
+        yield from _adapt_findings(plan, inspected, check_containers(*inspected))
 
-        for finding in check_containers(*inspected):
-            if finding.cost and not plan.request.trigger.reads_file:
-                finding = replace(finding, remedies=[*finding.remedies, _DEPLOY_FIRST])
-            yield replace(finding, cost=None) if is_sample else finding
+    for inspected in plan.facts.multiplied:
+        # Nothing is deleted, so a container that is too busy to be read must not keep a site from growing.
+        readable = [replace(container, problem="") for container in inspected.containers]
+        findings = check_containers(inspected.service, readable, inspected.settings, _SPLIT)
+        for finding in _adapt_findings(plan, inspected, findings):
+            yield replace(finding, kind=Kind.LEAVES_FILES)
+
+
+def _adapt_findings(
+    plan: ChangePlan, inspected: InspectedContainers, findings: Iterable[Finding]
+) -> Iterator[Finding]:
+    # A sample's files are of no value, and a guest may replace its containers.
+    service = plan.before.get(inspected.service or DEFAULT_SERVICE)
+    is_sample = service is not None and service.spec is not None and runs_only_sample_code(service.spec)
+
+    for finding in findings:
+        if finding.cost and not plan.request.trigger.reads_file:
+            finding = replace(finding, remedies=[*finding.remedies, _DEPLOY_FIRST])
+        yield replace(finding, cost=None) if is_sample else finding
 
 
 def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:

@@ -247,6 +247,44 @@ async def test_other_replicas_and_rm_need_no_consent(world, files, command):
     assert (await send(world, command))[0] == 200
 
 
+async def test_scale_asks_before_it_splits_the_data_of_a_single_replica(world, files):
+    scale = ("POST", "processes/web/scale", {"replicas": 2})
+    await world.start(ONE + WORKER)
+    files["shop-1"] = [UPLOAD]
+
+    assert [note["code"] for note in (await fetch_plan(world, scale))["notes"]] == ["leaves_files"]
+    status, message = await send(world, scale)
+    assert (status, world.last_error_code) == (409, ErrorCode.CONFIRMATION_REQUIRED)
+    assert_mentions(message, "/data/", "volume", "disposable")
+
+    for process, count in (("web", 1), ("mail", 2)):
+        assert (await send(world, ("POST", f"processes/{process}/scale", {"replicas": count})))[0] == 200
+    assert (await send(world, scale, query="consent=shop:data"))[0] == 200
+
+
+async def test_an_unreadable_container_does_not_keep_a_site_from_growing(world, monkeypatch):
+    await world.start(ONE)
+    unreadable = AsyncMock(return_value=ContainerData("shop-1", problem="timed out"))
+    monkeypatch.setattr(ServiceBackend, "inspect_files", unreadable)
+    assert (await send(world, ("POST", "processes/web/scale", {"replicas": 2})))[0] == 200
+
+
+@pytest.mark.parametrize(
+    ("before", "scaled", "after"),
+    [
+        (TWO, 1, TWO + ALLOW),
+        (TWO, 2, SHOP + "replicas = 3\n"),
+        (TWO, 1, ONE),
+    ],
+    ids=["a count from scale", "a third replica", "one replica"],
+)
+async def test_an_edit_that_splits_no_data_needs_no_consent(world, files, before, scaled, after):
+    await world.start(before)
+    await send(world, ("POST", "processes/web/scale", {"replicas": scaled}))
+    files["shop-1"] = [UPLOAD]
+    assert (await fetch_plan(world, "apply", after))["costs"] == []
+
+
 @pytest.mark.parametrize("way", ROLLBACKS)
 async def test_an_abort_names_the_data_but_is_not_refused(world, files, way):
     await world.start(TWO)
