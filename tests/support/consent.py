@@ -53,6 +53,7 @@ CASES = {
         "data", TWO + WORKER, TWO + WORKER + VARIABLE, (*COMMANDS, "Compose"), DISPOSABLE, True
     ),
     "fewer replicas": Case("data", TWO, ONE, ("Compose",), DISPOSABLE, True),
+    "a second replica": Case("data", ONE, TWO, (), DISPOSABLE, True),
     "a removed service": Case("data", ONE + BLOG, BLOG, ("rollback", "Compose"), has_data=True),
     "a volume": Case("data", ONE + VOLUME, ONE, (*ROLLBACKS, "Compose"), 'disposable = ["/data"]'),
     "a cron table": Case("web_process", ONE, ONE + CRON, (*ROLLBACKS,), "web = false"),
@@ -60,6 +61,7 @@ CASES = {
         "web_process", f'{ONE}command = "serve"\n{CRON}', ONE + CRON, (*ROLLBACKS,), "web = false"
     ),
     "a control": Case("access", ONE + ALLOW, ONE, ("Compose",), PUBLIC),
+    "an allow for everybody": Case("access", ONE + ALLOW, ONE + 'allow = "0.0.0.0/0"\n', (), PUBLIC),
     "a private path": Case(
         "access", ONE + 'private = ["/a", "/b"]\n', ONE + 'private = "/a"\n', ("Compose",), PUBLIC
     ),

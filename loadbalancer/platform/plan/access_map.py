@@ -18,7 +18,7 @@ from loadbalancer.config.options.middleware import SERVICE_URL_SCHEME, to_key
 from loadbalancer.config.options.route_tables import MAIN_FIELDS
 from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.options.service_options import ServiceOptions
-from loadbalancer.config.raw_options import PROTECTING_OPTIONS
+from loadbalancer.config.raw_options import list_effective_protections
 from loadbalancer.config.route_owners import RouteOwners, list_covering_routes
 from loadbalancer.config.services import format_route
 from loadbalancer.config.stored_routes import format_route_key
@@ -56,10 +56,9 @@ class Protection(NamedTuple):
 def list_protections(options: ServiceOptions) -> list[Protection]:
     """Return the protections of a service and of its route tables. A users file counts as its password."""
     return [
-        Protection(path, MAIN_FIELDS.get(field, field), value)
+        Protection(path, MAIN_FIELDS.get(field, field), vars(table)[field])
         for path, table in {"": options, **options.route}.items()
-        for field in PROTECTING_OPTIONS
-        if (value := vars(table).get(field))
+        for field in list_effective_protections(vars(table))
     ]
 
 

@@ -20,6 +20,7 @@ def read(options):
         *[(options, {}, True) for options in (SITE, ROUTE, PRIVATE)],
         *[(options, options, False) for options in (SITE, ROUTE, PRIVATE, {})],
         (SITE, ROUTE, True),
+        (SITE, {"allow": "0.0.0.0/0"}, True),
         (ROUTE, SITE, False),
         (SITE, {"forward-auth": "http://auth/"}, False),
     ],

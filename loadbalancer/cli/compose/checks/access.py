@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.config.options.access_rules import Options
-from loadbalancer.config.raw_options import RawOptions, has_protection
+from loadbalancer.config.raw_options import RawOptions, list_effective_protections
 from loadbalancer.config.stored_routes import get_routes
 from loadbalancer.config.values.route_paths import is_below, normalize_table_name
 
@@ -13,7 +13,7 @@ from loadbalancer.config.values.route_paths import is_below, normalize_table_nam
 def list_protected_paths(options: Options) -> list[str]:
     """Return the path of each protected route table, and `/` if the whole service is protected."""
     tables = {**get_routes(options), "/": options}
-    return [normalize_table_name(path) for path, table in tables.items() if has_protection(table)]
+    return [normalize_table_name(path) for path, table in tables.items() if list_effective_protections(table)]
 
 
 def list_closed_paths(options: Options) -> tuple[str, ...]:

@@ -143,9 +143,13 @@ def _make_finding(plan: ChangePlan, name: str, text: str, remedies: Sequence[str
     """Return a finding that needs consent, unless the service has nothing to protect or has consented."""
     service = plan.after[name]
     is_unattended = plan.request.trigger in (Trigger.START, Trigger.RELOAD)
-    if service.is_sample or (is_unattended and service.entry.options.public):
+
+    # A `public` that was there before says nothing about this edit, which may have lost a line.
+    was_public = name in plan.before and plan.before[name].entry.options.public
+    may_declare = is_unattended and not was_public
+    if service.is_sample or (may_declare and service.entry.options.public):
         return Finding(Kind.WARNING, name, text)
 
-    if is_unattended:
+    if may_declare:
         remedies = [*remedies, advise_on_public(service.entry)]
     return Finding(Kind.WARNING, name, text, remedies, cost="access")

@@ -239,6 +239,16 @@ async def test_public_consents_only_where_nobody_can_be_asked(world, how):
 
 
 @pytest.mark.parametrize("how", WAYS)
+async def test_a_public_from_before_does_not_consent_to_a_lost_line(world, how):
+    await start(world, how, OPEN_SITE + PUBLIC + TABLE)
+
+    refusal = await change(world, how, OPEN_SITE + PUBLIC)
+    assert "/hook/admin" in refusal
+    assert PUBLIC.strip() not in refusal
+    assert world.controllers["site"].published_entry.options.route
+
+
+@pytest.mark.parametrize("how", WAYS)
 async def test_single_sign_on_replaces_a_password_without_consent(world, how):
     await start(world, how, SITE)
     assert not await change(world, how, f'{OPEN_SITE}forward-auth = "service://hook/"\n{HOOK}')
