@@ -59,8 +59,6 @@ class ServiceList(TypedDict):
 
     services: list[ServiceState]
     mistakes: list[str]
-    refusals: list[ProblemSchema]
-    """Those of `mistakes` for which a start or SIGHUP has kept the whole previous configuration."""
     retired: list[str]
     owners: dict[str, ServiceOwner]
     backend: str
@@ -123,6 +121,10 @@ class StatusProblem(TypedDict):
     """The ID of the service's deployment whose failure `trouble` describes."""
     warning: str
     """Which access controls of a change that has not succeeded are not in effect."""
+    code: NotRequired[str]
+    """`invalid_option` if the server's own configuration is refused or leaves something open, and
+    `upgrade_pending` while an upgrade is not committed, or its services are still being checked.
+    """
 
 
 class BufferingSummary(TypedDict):

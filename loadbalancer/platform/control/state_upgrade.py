@@ -27,6 +27,7 @@ from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import STATE_SERVICE_NAME, DesiredServiceList, index_by_name
 from loadbalancer.platform.status.ready_announcement import is_serving
 from loadbalancer.util.tasks import SupervisedTask
+from loadbalancer.util.time_slicing import yield_if_needed
 
 POLL_SECONDS = 0.25
 
@@ -176,6 +177,18 @@ class StateUpgrade:
             await controller.pool.store.flush()
 
     # The copy
+
+    async def read_earlier_versions(self) -> dict[str, int]:
+        """Return the number of each service's newest version from before the upgrade, as long as there is a
+        copy. May raise `BackendError`.
+        """
+        newest = {}
+        for name, text in (self._texts or await self._earlier.read_copy()).items():
+            if name != STATE_SERVICE_NAME:
+                versions = DesiredService.parse(text).versions
+                newest[name] = max((version.number for version in versions), default=0)
+                await yield_if_needed()
+        return newest
 
     async def revert(self) -> None:
         """Put the earlier state back, and save nothing more. The services keep running.

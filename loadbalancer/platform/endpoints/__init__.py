@@ -18,6 +18,7 @@ The modules, in reading order:
 - `cron`: `/lb/cron`.
 - `logs`: `/lb/logs`.
 - `status`: `/lb/status`.
+- `slow_checks`: its checks of the versions that an earlier release has deployed.
 - `health`: tells `/lb/health` which services are ready.
 - `events`: `/lb/events`.
 - `playground`: `/lb/playground`, with which the dashboard tries the default sample.

@@ -62,7 +62,7 @@ def serialize_traffic(traffic: TrafficStats) -> status.TrafficStats:
 
 def serialize_problem(problem: StatusProblem) -> status.StatusProblem:
     parts = Problem(problem.trouble, problem.remedy, output=split_output(problem.output))
-    return {
+    serialized: status.StatusProblem = {
         "level": problem.level.value,
         "title": problem.title,
         "trouble": problem.trouble,
@@ -76,6 +76,9 @@ def serialize_problem(problem: StatusProblem) -> status.StatusProblem:
         "deployment": problem.deployment,
         "warning": problem.warning,
     }
+    if problem.code:
+        serialized["code"] = problem.code.value
+    return serialized
 
 
 def serialize_service(service: ServiceSummary) -> status.ServiceSummary:

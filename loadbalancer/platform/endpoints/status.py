@@ -24,6 +24,7 @@ from loadbalancer.api.advice import advise_on_drift
 from loadbalancer.api.commands import list_commands
 from loadbalancer.api.defaults import get_state_folder
 from loadbalancer.api.deployments import PageCheckList
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.replicas import UsageReport
 from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
 from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
@@ -36,6 +37,7 @@ from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.control.planner import list_serving
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.control.unsafe_entries import check_running_service
+from loadbalancer.platform.deploy.exposure import check_exposure
 from loadbalancer.platform.deploy.page_checker import check_serving_pages
 from loadbalancer.platform.endpoints.context import current_service, find_current_controller
 from loadbalancer.platform.endpoints.serializers import (
@@ -45,6 +47,7 @@ from loadbalancer.platform.endpoints.serializers import (
     serialize_traffic,
 )
 from loadbalancer.platform.endpoints.services import has_service_prefix
+from loadbalancer.platform.endpoints.slow_checks import SlowChecks
 from loadbalancer.platform.plan.access_map import AccessMap
 from loadbalancer.platform.plan.checks.open_services import describe_stored_leaks, group_leaks
 from loadbalancer.platform.playground.clicked_faults import ClickedFaults
@@ -65,6 +68,7 @@ from loadbalancer.platform.status.problems import (
     describe_hostless_service,
     describe_kept_replicas,
     describe_low_disk_space,
+    describe_pending_options,
     describe_recovered_list,
     describe_recovered_service,
     describe_reverted_rollback,
@@ -74,6 +78,7 @@ from loadbalancer.platform.status.problems import (
     find_outdated_failure,
     find_reverted_rollback,
     find_split_change,
+    list_ignored_tokens,
     list_problems,
 )
 from loadbalancer.platform.status.summary import (
@@ -129,6 +134,7 @@ class StatusQuery(BaseModel):
 
 
 def add_status_endpoint(app: Quart, control: Control) -> None:
+    slow_checks = SlowChecks(control)
 
     @app.get("/lb/usage")
     @document_response(UsageResponse)
@@ -152,17 +158,22 @@ def add_status_endpoint(app: Quart, control: Control) -> None:
     async def status() -> Response:
         """Get the status of all services, or of the one in the path, with problems and suggested fixes."""
         query = validate_fields(StatusQuery, request.args.to_dict())
-        return success_response(await build_status_report(control, also=query.also.split(",")))
+        found = await slow_checks.list_problems()
+        return success_response(await build_status_report(control, also=query.also.split(","), found=found))
 
 
 async def build_status_report(
-    control: Control, clicked: ClickedFaults | None = None, also: Collection[str] = ()
+    control: Control,
+    clicked: ClickedFaults | None = None,
+    also: Collection[str] = (),
+    found: Sequence[StatusProblem] = (),
 ) -> StatusReport:
     """Return the status for the current request.
 
     Args:
         clicked: The playground's faults, if the problems that they cause should be left out.
         also: The services to judge together with the one in the path.
+        found: The problems that `SlowChecks` has found.
     """
     kept_data = await control.list_kept_data()
     name, file = get_current_service_name(), control.find_config_file()
@@ -189,6 +200,7 @@ async def build_status_report(
     warnings = [describe_config_warning(warning) for warning in config_warnings if not warning.is_note]
     warnings += _find_server_warnings(control)
     warnings += describe_kept_data(kept_data, control.controllers)
+    warnings += found
     for open_name, leaks in group_leaks(AccessMap(list_serving(control.controllers))).items():
         names = dict.fromkeys([open_name, *(leak.closed.entry.name for leak in leaks)])
         warnings += describe_unsafe_settings([*names], describe_stored_leaks(leaks, file))
@@ -199,8 +211,8 @@ async def build_status_report(
         if crashes := controller.sampler.monitor.crash_suspects.find_warning(row.service):
             warnings.append(crashes)
         warnings += (
-            StatusProblem(Severity.WARN, found.title, found.problem, found.remedy, services=(row.service,))
-            for found in controller.memory_restarts.find_warnings().values()
+            StatusProblem(Severity.WARN, each.title, each.problem, each.remedy, services=(row.service,))
+            for each in controller.memory_restarts.find_warnings().values()
         )
         states = (other.service.desired for other in controllers)
         if kept := find_split_change(controller.service.desired, states):
@@ -327,10 +339,15 @@ def _concerns_any(error: str, services: Collection[str]) -> bool:
 
 def _find_server_warnings(control: Control) -> Iterator[StatusProblem]:
     yield from control.startup_problems
+    yield from list_ignored_tokens(control.context.settings)
+
+    if options := control.context.pending_options:
+        yield describe_pending_options(options)
 
     if obstacle := control.upgrade.obstacle:
         hint = "meanwhile, nothing is saved, changes are refused, and no cron job runs"
-        yield StatusProblem(Severity.WARN, "the state still has the earlier release's format", obstacle, hint)
+        title = "the state still has the earlier release's format"
+        yield StatusProblem(Severity.WARN, title, obstacle, hint, code=ErrorCode.UPGRADE_PENDING)
 
     free_bytes = read_free_space(get_state_folder())
     if free_bytes is not None and free_bytes < LOW_SPACE_BYTES:
@@ -386,13 +403,15 @@ def _find_service_warnings(
                 yield describe_failed_instance(name, replica.hostname, instance.id)
 
     exposed = [
-        (replica.hostname, instance.exposed_addresses)
+        instance
         for replica in service.pool.replica_set.replicas
         for instance in replica.instances
         if instance.exposed_addresses
     ]
     if exposed:
-        yield describe_exposure(name, exposed)
+        addresses = [(instance.identity.hostname, instance.exposed_addresses) for instance in exposed]
+        is_refused = any(check_exposure(instance, service.effective_config.requests) for instance in exposed)
+        yield describe_exposure(name, addresses, is_refused=is_refused)
 
 
 def _classify_web(service: ServiceSettings, pool: ReplicaPool) -> ServedBy:

@@ -26,6 +26,7 @@ from loadbalancer.platform.state.service_list import DesiredServiceList, Service
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
+from loadbalancer.util.tasks import BackgroundTasks
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +73,7 @@ def create_admin(
         settings=Settings.model_validate({}),
         certificates=CertificateManager(),
         warnings=(),
+        pending_options=[],
         shutdown=SimpleNamespace(requested=asyncio.Event()),
         registry=SimpleNamespace(metrics=metrics),
     )
@@ -80,9 +82,13 @@ def create_admin(
         controllers={DEFAULT_SERVICE: controller},
         desired=DesiredServiceList(),
         startup_problems=[],
-        upgrade=SimpleNamespace(obstacle="", wait_for_commit=mock.AsyncMock()),
+        upgrade=SimpleNamespace(
+            obstacle="",
+            wait_for_commit=mock.AsyncMock(),
+            read_earlier_versions=mock.AsyncMock(return_value={}),
+        ),
         list_config_errors=list,
-        list_refusals=list,
+        tasks=BackgroundTasks(),
         list_kept_data=mock.AsyncMock(return_value=[]),
         find_config_file=str,
         rollbacks=SimpleNamespace(
