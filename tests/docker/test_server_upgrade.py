@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.cli.server.plan import CONFIG_FILE
 from tests.support.docker.systemd_server import (
     ACME_OPTIONS,
     LOGIN,
@@ -76,6 +77,30 @@ def test_setup_upgrades_and_returns_without_a_failed_request(server: SystemdServ
     server.shell("systemctl restart loadbalancer")
     wait_until_serving(server)
     assert "1.14.0" in server.client("status", "--json", *URL, sources=earlier)
+
+
+def test_setup_ends_with_what_the_next_change_must_fix(server: SystemdServer) -> None:
+    earlier = set_up_with(server, BEFORE_2_0)
+    file = server.project / "lb.toml"
+    original = file.read_text()
+    file.write_text(f'{original}\n[service.shop.env]\npersist = "uploads/"\n')
+    server.client("up", sources=earlier)
+
+    upgrade, repeated = server.client("setup", LOGIN, "--yes"), server.client("setup", LOGIN)
+    assert all("persist has no effect" in output for output in (upgrade, repeated))
+    assert "earlier release's format" not in upgrade
+
+    file.write_text(original)
+    server.client("up")
+    assert len(server.client("setup", LOGIN).splitlines()) == 1
+
+    # Nothing tells the load balancer of these edits but `setup`.
+    server.shell(f"echo 'allow = \"10.0.0.0/8\"' >> {CONFIG_FILE}")
+    assert "protects no service" in server.client("setup", LOGIN, "--yes", status=1)
+    assert "protects no service" in server.client("setup", LOGIN, status=1)
+
+    server.shell(f"sed -i /^allow/d {CONFIG_FILE}")
+    server.client("setup", LOGIN, "--yes")
 
 
 def test_setup_restarts_a_release_that_is_too_old_for_a_hot_restart(

@@ -18,6 +18,7 @@ The modules, in reading order:
 - `status`: prints the status, once or live.
 - `status_verdict`: makes the status agree with `verdict` about what serves.
 - `status_render`: renders the status for a terminal.
+- `server_problems`: ends `setup` and `hot-restart` with the problems of all services.
 - `versions`: prints the versions of a service.
 - `project_changes`: prints the changes of a project across its services.
 """

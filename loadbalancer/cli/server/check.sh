@@ -35,6 +35,7 @@ is_intact "$PREFIX/last-good" || echo damaged_release
 
 if is_responding; then
   echo responds
+  ! has_unread_config || echo unread_config
   echo "status=$(ask_admin_api /lb/status | tr -d '\n')"
 fi
 exit 0

@@ -40,6 +40,12 @@ is_responding() {
   ask_admin_api /lb/services >/dev/null
 }
 
+# Succeeds if the options were edited after the last setup, and after the start of the running load balancer.
+has_unread_config() {
+  started=$(systemctl show --timestamp unix --property ExecMainStartTimestamp --value loadbalancer)
+  ! cmp --silent "$CONFIG" "$CONFIG_COPY" && [ "$(stat --format %Y "$CONFIG")" -gt "${started#@}" ]
+} 2>/dev/null
+
 # Runs Docker's CLI against this machine's engine, whatever context the user has chosen.
 call_docker() {
   timeout 30 docker --host unix:///run/docker.sock "$@"

@@ -308,9 +308,9 @@ hot_restart() {
   (
     LB_ADMIN_TOKEN=$(read_admin_token) && export LB_ADMIN_TOKEN
     "${fallback:-$target}/bin/loadbalancer" hot-restart --url "unix:$SOCKET" >"$work/log" 2>&1 9>&- && exit
-    status=$?
+    [ $? != 3 ] || exit 0 # The new release serves, and `setup` ends by showing what it has refused.
     tail -n 30 "$work/log" >&2 || true
-    [ "$status" = 3 ] # The new release serves, and has only refused an edit of the services.
+    exit 1
   )
 }
 
@@ -332,7 +332,8 @@ roll_back() {
 
 # Succeeds if the running load balancer may have other code or other options than the installed ones.
 is_outdated() {
-  [ "$previous" != "$target" ] || [ "$is_built" = 1 ] || [ -n "$OPTIONS" ] || [ -e "$backup" ]
+  [ "$previous" != "$target" ] || [ "$is_built" = 1 ] || [ -n "$OPTIONS" ] || [ -e "$backup" ] ||
+    has_unread_config
 }
 
 switch_release() {

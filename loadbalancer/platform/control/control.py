@@ -72,11 +72,9 @@ class Control:
 
     def list_config_errors(self) -> list[str]:
         """Return the errors that keep all or part of the configuration from being applied."""
-        return self.list_refusals() + self.config.reload_errors + self.manager.errors
-
-    def list_refusals(self) -> list[str]:
-        """Return why the server's file or options are not in effect. An invalid file outdates a refusal."""
-        return [self.context.config_error] if self.context.config_error else self.config.refusals
+        # An invalid file outdates a refusal.
+        refusals = [self.context.config_error] if self.context.config_error else self.config.refusals
+        return refusals + self.config.reload_errors + self.manager.errors
 
     def find_config_file(self) -> str:
         return find_config_file(self.desired, self.context.configuration.file)

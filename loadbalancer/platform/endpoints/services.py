@@ -20,7 +20,6 @@ from loadbalancer.admin.error_handlers import respond_to_error
 from loadbalancer.api.commands import Message
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.problems import Problem
 from loadbalancer.api.status import ServiceList, ServiceState
 from loadbalancer.errors import BadRequestError, UnknownReplicaError
 from loadbalancer.fleet.api_views import describe_version
@@ -152,7 +151,6 @@ def add_service_endpoints(app: Quart, control: Control) -> None:
         listed = ServiceList(
             services=summaries,
             mistakes=control.list_config_errors(),
-            refusals=[Problem(refusal).as_dict() for refusal in control.list_refusals()],
             retired=list(control.desired.retired),
             owners=control.desired.owners,
             backend=control.context.settings.effective_backend(),

@@ -41,6 +41,43 @@ def test_hot_restart_reports_a_refused_edit(tmp_path):
         accept_edit(lb, result.stderr)
 
 
+@pytest.mark.linux("hot restarts")
+def test_hot_restart_reports_a_control_that_protects_nothing(tmp_path):
+    (config := tmp_path / "server.toml").write_text("empty = true")
+    lb = LoadBalancer("--backend", "process", "--config", str(config), replicas=None)
+    lb.expect_error(LogCode.ACCESS_CONTROL_INEFFECTIVE)
+
+    with lb:
+        config.write_text('empty = true\nallow = "10.0.0.0/8"')
+        result = loadbalancer("hot-restart", "--url", url_of(lb))
+        assert (result.returncode, "allow in" in result.stderr) == (3, True)
+
+        config.write_text("empty = true")
+        result = loadbalancer("hot-restart", "--url", url_of(lb))
+        assert (result.returncode, result.stderr) == (0, "")
+
+
+@pytest.mark.linux("hot restarts")
+@pytest.mark.parametrize("how", ["sighup", "apply"])
+def test_status_names_an_option_until_the_restart_that_it_needs(tmp_path, how):
+    def read_status():
+        return loadbalancer("status", "--url", url_of(lb)).stderr
+
+    (config := tmp_path / "server.toml").write_text("admin-guests = true\ncompress = true")
+    with LoadBalancer(*SERVER, "--config", str(config), replicas=1) as lb:
+        config.write_text("compress = true")
+        if how == "sighup":
+            lb.process.send_signal(signal.SIGHUP)
+            lb.wait_for(LogCode.CONFIG_REQUIRES_RESTART)
+        else:
+            assert_succeeds(loadbalancer("apply", str(config), "--url", url_of(lb)))
+
+        assert "admin-guests" in read_status()
+        (command,) = re.findall(r"loadbalancer (hot-restart .*)", read_status())
+        assert_succeeds(loadbalancer(*shlex.split(command)))
+        assert "admin-guests" not in read_status()
+
+
 def test_a_server_without_a_file_is_not_told_to_edit_one():
     lb = LoadBalancer(*SERVER, replicas=1, env={"LB_ALLOW": "10.0.0.0/8"})
     lb.expect_error(LogCode.CONFIG_APPLY_FAILED)
@@ -68,7 +105,7 @@ def test_a_reload_of_the_users_does_not_end_a_refusal(tmp_path):
         users.unlink()
         lb.process.send_signal(signal.SIGHUP)
         eventually(lambda: str(users) in str(lb.call("GET", "/lb/services").json), "the reload has ended")
-        assert lb.call("GET", "/lb/services").json["message"]["refusals"]
+        assert "private" in loadbalancer("status", "--url", url_of(lb)).stderr
 
 
 def test_the_only_service_can_be_renamed(tmp_path):
