@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from loadbalancer.api.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions
 from tests.support.deployments import assert_succeeds
@@ -36,3 +38,14 @@ def test_version_that_lacks_a_page_is_not_deployed(tmp_path: Path) -> None:
         assert second.error_code is ErrorCode.DEPLOYMENT_FAILED
         assert_mentions(second.stderr, "GET /", "404")
         assert (get(lb, "/").body, get(lb, "/about").body) == (b"home", b"old")
+
+
+@pytest.mark.parametrize("line", ["", 'check-paths = ["/abuot"]'], ids=["default", "mistyped"])
+def test_version_that_loses_the_root_is_not_deployed(tmp_path: Path, line: str) -> None:
+    write_files(tmp_path, SITE | {"lb.toml": f'[service.shop]\nhost = "shop.test"\nstatic = "site"\n{line}'})
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        assert_succeeds(run_in(tmp_path, lb, "up"))
+
+        (tmp_path / "site/index.html").unlink()
+        assert run_in(tmp_path, lb, "up").error_code is ErrorCode.DEPLOYMENT_FAILED
+        assert get(lb, "/").body == b"home"

@@ -125,6 +125,8 @@ def test_continued_command_needs_no_shell():
         ("true > /dev/null\napp $NONE/old", False, ""),
         ("false; app a$NONE *.txt", True, "<a><*.txt>\n"),
         ("true &&\n  app a$NONE", True, "<a>\n"),
+        ("app a ; app b", True, "<a>\n<b>\n"),
+        ("(app a)\napp b", True, "<a>\n<b>\n"),
         ("A=1 printenv A", True, "1\n"),
         ('app "$FOO"\n  --b=2', True, "<f oo><--b=2>\n"),
         ('app ./a.sh -c "$FOO"', True, "<./a.sh><-c><f oo>\n"),
