@@ -4,7 +4,10 @@ from itertools import count
 from pathlib import PurePath
 from types import SimpleNamespace
 
+from aiodocker.exceptions import DockerError
+
 from loadbalancer.artifacts.folders.file_kinds import FileKind
+from loadbalancer.backends.docker.client import NOT_FOUND
 from loadbalancer.backends.docker.containers.config import build_labels
 from loadbalancer.backends.docker.containers.kept_containers import KeptContainers, list_kept_data
 from loadbalancer.backends.docker.volumes.startup import StartupTracker
@@ -30,6 +33,8 @@ class Engine(StartupTracker):
 
     def container(self, id):
         async def show():
+            if id not in self.details:
+                raise DockerError(NOT_FOUND, "no such container")
             return dict(self.details[id])
 
         async def rename(name):

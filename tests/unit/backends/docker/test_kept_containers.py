@@ -1,6 +1,7 @@
 """Which containers stay after they have left their replicas, and which of them `status` names."""
 
 import asyncio
+from datetime import UTC, datetime
 
 import pytest
 
@@ -74,3 +75,46 @@ async def test_next_load_balancer_inspects_a_container_that_has_just_left():
 
     await engine.kept.sweeps.join()
     assert [container.service for container in await list_kept_data(engine, "site")] == ["shop"]
+
+
+@pytest.mark.parametrize(
+    ("hostname", "changes", "is_reused"),
+    [
+        ("shop-1", {}, True),
+        ("shop-2", {}, False),
+        ("shop-1", {"created_at": datetime(2030, 1, 1, tzinfo=UTC)}, False),
+        ("shop-1", {"number": 2, "replicas_of": 1, "created_at": datetime(2030, 1, 1, tzinfo=UTC)}, True),
+    ],
+)
+async def test_container_returns_only_to_its_own_replica_and_history(hostname, changes, is_reused):
+    engine = Engine()
+    await engine.leave(DATA)
+
+    instance = Instance(ReplicaIdentity(hostname, 1), VERSION.model_copy(update=changes))
+    assert (await engine.kept.claim(instance) is not None) == is_reused
+
+
+async def test_container_whose_loss_had_consent_is_not_reused_if_it_is_empty():
+    engine = Engine()
+    id = engine.add(NO_DATA)
+    engine.accepted[id] = 0
+    await engine.keep(id)
+    assert await engine.kept.claim(Instance(ReplicaIdentity("shop-1", 1), VERSION)) is None
+
+
+async def test_container_that_the_user_has_removed_is_not_reused():
+    engine = Engine()
+    id = await engine.leave(DATA)
+    del engine.details[id]
+
+    assert await engine.kept.claim(Instance(ReplicaIdentity("shop-1", 1), VERSION)) is None
+
+
+async def test_container_stays_named_if_a_later_inspection_would_miss_its_data():
+    engine = Engine()
+    id = await engine.leave(DATA)
+    engine.data[id] = NO_DATA
+
+    await engine.leave(NO_DATA)
+    assert await engine.list_named() == [id]
+    assert await engine.kept.claim(Instance(ReplicaIdentity("shop-1", 1), VERSION)) is not None

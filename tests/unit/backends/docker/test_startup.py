@@ -3,6 +3,7 @@
 import asyncio
 import math
 from pathlib import PurePath
+from unittest import mock
 
 import pytest
 
@@ -73,3 +74,33 @@ async def test_inspections_of_one_container_do_not_overlap(monkeypatch, ids, sec
     began_at = clock()
     await asyncio.gather(*(tracker.inspect(None, id, "", ContainerRules()) for id in ids))
     assert clock() - began_at == pytest.approx(seconds)
+
+
+async def test_container_that_has_had_data_never_counts_as_new_again(monkeypatch):
+    results, ready_times = iter([DATA, NO_DATA, NO_DATA]), []
+
+    async def inspect_container(*_, ready_at, **__):
+        ready_times.append(ready_at)
+        return next(results)
+
+    monkeypatch.setattr(startup, "inspect_container", inspect_container)
+    tracker = startup.StartupTracker()
+    await tracker.inspect(None, "id", "shop-1", ContainerRules())
+
+    await tracker.begin_again(None, "id")
+    await tracker.inspect(None, "id", "shop-1", ContainerRules())
+    assert ready_times == [None, None]
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+async def test_only_a_new_container_gets_a_marker(monkeypatch, is_new):
+    write_marker = mock.AsyncMock()
+    monkeypatch.setattr(startup, "write_marker", write_marker)
+    tracker = startup.StartupTracker()
+    if is_new:
+        tracker.begin("id")
+
+    tracker.record_ready(None, "id")
+    tracker.record_ready(None, "id")
+    await tracker.close()
+    assert write_marker.await_count == is_new

@@ -162,3 +162,20 @@ async def test_shutdown_marks_the_container_that_starts_again(suffix, uptime, st
 
     await rig.suspended.give_up_names()
     assert (rig.details[id]["Name"] == f"/shop-1-stopped-{id}") == is_renamed
+
+
+async def test_container_of_a_sample_is_deleted_when_it_leaves():
+    rig = Rig()
+    rig.kept.protects = lambda version: False
+    await rig.stop(rig.add(DATA))
+
+    await rig.suspended.discard(REPLICA)
+    assert not rig.details
+
+
+async def test_removed_container_gives_way_to_an_empty_one():
+    rig = Rig()
+    del rig.details[await rig.stop(rig.add(DATA))]
+
+    await rig.suspended.give_up_names()
+    assert await rig.start() == "empty"
