@@ -9,7 +9,7 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
-from pathspec import GitIgnoreSpec
+from loadbalancer.util.lazy_imports import pathspec
 
 
 def check_exclusions(
@@ -72,7 +72,7 @@ def _respell_path(word: str, top: Path) -> str:
 
 def _find_match(patterns: list[str], paths: Collection[str]) -> str | None:
     try:
-        spec = GitIgnoreSpec.from_lines(patterns)
+        spec = pathspec.GitIgnoreSpec.from_lines(patterns)
     except (ValueError, re.error):
         return None
     return next(filter(spec.match_file, paths), None)
