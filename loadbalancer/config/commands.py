@@ -11,7 +11,12 @@ from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import GLOBAL_OPTIONS, Settings
 from loadbalancer.config.values.shell import add_shell, needs_shell
-from loadbalancer.config.values.shell_syntax import has_continued_line, has_several_lines, join_lines
+from loadbalancer.config.values.shell_syntax import (
+    has_comment,
+    has_continued_line,
+    has_several_lines,
+    join_lines,
+)
 from loadbalancer.config.values.traits import HoldsCommand, collect_traits
 
 Options = TypeVar("Options", bound=BaseModel)
@@ -23,7 +28,13 @@ NO_SHELL_PROBLEM = (
 
 _JOINED_LINES_PROBLEM = (
     "has several lines, which run as a single command, because an earlier release has stored it without a "
-    "shell; it gets one from `up` or `apply`, or if you edit it"
+    "shell; after `up`, `apply` or an edit, each line runs on its own, so end a continued line with a "
+    "backslash"
+)
+
+_COMMENT_PROBLEM = (
+    "passes a word with # to its program, because an earlier release has stored it without a shell; after "
+    "`up`, `apply` or an edit, that word starts a comment, so put it in single quotes if it is an argument"
 )
 
 _CONTINUED_LINE_PROBLEM = (
@@ -55,21 +66,23 @@ def check_commands(settings: Settings) -> Iterator[tuple[str, str]]:
         except ValueError as error:
             yield _format_key(path), str(error)
         else:
-            yield from _check_lines(path, command)
+            yield from _check_stored_syntax(path, command)
 
 
 def check_stored_commands(spec: ServiceSpec) -> Iterator[tuple[str, str]]:
-    """Like `check_commands`, for the line breaks in a version that a rollback may have brought back."""
+    """Like `check_commands`, for the lines and comments in a version that a rollback may have restored."""
     for path, command in _iter_commands(spec):
-        yield from _check_lines(path, command)
+        yield from _check_stored_syntax(path, command)
 
 
-def _check_lines(path: _Path, command: str) -> Iterator[tuple[str, str]]:
-    # Only a stored command has these problems, because `add_shell` joins the lines or puts them in quotes.
+def _check_stored_syntax(path: _Path, command: str) -> Iterator[tuple[str, str]]:
+    # Only a stored command has these problems, because `add_shell` joins the lines or quotes them.
     if has_several_lines(join_lines(command)):
         yield _format_key(path), _JOINED_LINES_PROBLEM
     elif has_continued_line(command):
         yield _format_key(path), _CONTINUED_LINE_PROBLEM
+    elif has_comment(command):
+        yield _format_key(path), _COMMENT_PROBLEM
 
 
 def _format_key(path: _Path) -> str:

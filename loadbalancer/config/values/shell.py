@@ -12,11 +12,11 @@ import shlex
 
 from loadbalancer.config.values.shell_syntax import (
     QUOTED,
+    has_comment,
     has_several_lines,
     insert_exec,
     is_assignment,
     join_lines,
-    list_gaps,
     list_words,
     replace_words,
     split_lexemes,
@@ -126,7 +126,7 @@ def needs_shell(command: str) -> bool:
     """Return whether a command has syntax that only a shell understands."""
     command = join_lines(command)
     words = list_words(command)
-    if _has_operator(words) or has_several_lines(command) or "#" in "".join(list_gaps(command)):
+    if _has_operator(words) or has_several_lines(command) or has_comment(command):
         return True
 
     # The variables in `sh -c "…"` are meant for that shell.

@@ -90,6 +90,11 @@ def has_continued_line(command: str) -> bool:
     return "\\\n" in QUOTED.findall(command.replace("\r\n", "\n"))
 
 
+def has_comment(command: str) -> bool:
+    """Return whether a word starts with a `#` outside quotes."""
+    return "#" in "".join(list_gaps(command))
+
+
 def insert_exec(command: str) -> str:
     """Make the last program replace the shell, if that is possible.
 

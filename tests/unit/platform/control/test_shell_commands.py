@@ -99,6 +99,7 @@ async def get_status(world):
         (CRON, "cron.copy.command in [service.shop]: has several lines"),
         (CRON.replace("\\n", " \\\\\\n"), "cron.copy.command in [service.shop]: is continued"),
         (r'command = "serve \\\r\n--safe"', "command in [service.shop]: is continued"),
+        ('command = "serve --channel #alerts --safe"', "command in [service.shop]: passes a word with #"),
         (r'entrypoint = "init \\\n  --"', "entrypoint in [service.shop]: is continued"),
         (r'process.mail.command = "mail\nwait"', "process.mail.command in [service.shop]: has several"),
         (
@@ -125,7 +126,7 @@ async def test_status_names_a_stored_command_with_wrong_lines(world, monkeypatch
 
 
 @pytest.mark.parametrize(
-    "command", ["serve\n--safe", "sh -c 'serve \\\n--safe'", 'sh -c "a \\\nb"', "a \\\\\n-b"]
+    "command", ["serve\n--safe", "sh -c 'serve \\\n--safe'", 'sh -c "a \\\nb"', "a \\\\\n-b", "a '#b' --c=#d"]
 )
 async def test_stored_lines_that_run_rightly_are_accepted(world, monkeypatch, command):
     await start_earlier_release(world, monkeypatch, service_table("shop", command=command))
