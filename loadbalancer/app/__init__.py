@@ -7,7 +7,8 @@ The modules, in reading order:
 - `control_session`: imports the chosen backend, and opens its session.
 - `process_session`: builds the control plane of the process backend.
 - `container_session`: builds the control plane and failover for Docker and Swarm.
-- `docker_session`, `swarm_session`: the parts in which those two differ.
+- `docker_session`: supplies the Docker backend to it.
+- `swarm_session`: supplies the Swarm backend to it.
 - `frontend`: runs the proxy on the listening sockets, in this process or in proxy processes.
 - `control_plane`: connects the services, their commands and the admin API for one leadership term.
 - `config_merger`: merges the configuration into the saved state, at the start and at each reload.

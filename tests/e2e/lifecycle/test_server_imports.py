@@ -73,7 +73,7 @@ def test_plain_server_loads_no_unused_library(tmp_path: Path) -> None:
     report = json.loads((tmp_path / "report.json").read_text())
     modules = set(report["modules"])
     assert "loadbalancer.config.secret_paths" in modules  # See `IMPORTS_FOR_COMMANDS`.
-    assert not modules & {"aiodocker", "aiohttp", "bcrypt", "cryptography", "pygments", "rich"}
+    assert not modules & {"aiodocker", "aiohttp", "bcrypt", "cryptography", "pathspec", "pygments", "rich"}
     assert not [
         name
         for name in modules
