@@ -57,6 +57,8 @@ _SYSTEM_DIRECTORIES = [
 ]
 """Entry points write configuration files and install packages there."""
 
+_MARKERS = (READY_MARKER, COPY_MARKER)
+
 
 class ContainerReader(Protocol):
     """Reads the files of one container."""
@@ -194,7 +196,7 @@ class WrittenContainerFiles:
         """Every path that differs from the image, including generated files."""
         self._added: set[PurePath] = set()
         self._copied: list[PurePath] = []
-        """Where the container has got the data of another one."""
+        """The paths that were copied into this container from one that could not start."""
         self._kinds: dict[PurePath, FileKind] = {}
         self._has_code: dict[PurePath, bool] = {PurePath("/"): True}
 
@@ -380,15 +382,16 @@ class WrittenContainerFiles:
 
         if self._matches(path, self._rules.disposable):
             return FileKind.GENERATED
-        if self._is_cache(path.parent) or path.name == "docker-init":
+        if self._is_cache(path.parent) or path.name == "docker-init" or str(path) in _MARKERS:
             return FileKind.GENERATED
 
-        # Outside the application, tools keep their settings in hidden files. Only databases and upload
-        # directories count there.
+        # Among the files of the system and of tools, only databases and upload directories count.
         is_outside = self._home == PurePath("/") or not path.is_relative_to(self._home)
-        is_hidden = any(part.startswith(".") for part in path.parts)
-        is_system = is_outside and (is_hidden or is_covered(path, _SYSTEM_DIRECTORIES))
-        kind = file_kinds.classify_file(None, self._make_relative(path), is_static=is_system, assets=assets)
+        is_system = is_outside and (file_kinds.belongs_to_tool(path) or is_covered(path, _SYSTEM_DIRECTORIES))
+
+        # A program may unpack pictures into its hidden directory, so only the time tells them from uploads.
+        is_static = is_system or (is_outside and any(part.startswith(".") for part in path.parts))
+        kind = file_kinds.classify_file(None, self._make_relative(path), is_static=is_static, assets=assets)
         return FileKind.GENERATED if is_system and kind is FileKind.UNKNOWN else kind
 
     def _matches(self, path: PurePath, patterns: Collection[str]) -> bool:
