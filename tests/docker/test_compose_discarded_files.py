@@ -47,6 +47,27 @@ def test_a_database_is_discarded_only_with_consent(project: UserProject) -> None
 
 
 @pytest.mark.long
+def test_up_returns_to_the_replica_that_compose_down_has_left(project: UserProject) -> None:
+    project.write("Dockerfile", DOCKERFILE + "WORKDIR /data\n")
+    project.write("compose.yaml", COMPOSE_FILE)
+    project.loadbalancer("up")
+    project.add_row()
+
+    project.compose("down")
+    assert LOSS not in project.loadbalancer("up")
+    project.check_rows()
+
+    project.compose("down")
+    project.write("compose.override.yaml", "services: {ledger: {environment: [A=1]}}")
+    assert LOSS in project.loadbalancer("up", status=1)
+    project.loadbalancer("up", "--yes")
+    assert request(project.port, "GET", "/rows").json == []
+
+    project.loadbalancer("rollback", "--yes")
+    project.check_rows()
+
+
+@pytest.mark.long
 def test_the_question_comes_before_the_dependencies_change(project: UserProject) -> None:
     project.write("Dockerfile", DOCKERFILE + "WORKDIR /data\n")
     project.write("compose.yaml", COMPOSE_FILE + "  cache: {build: db, command: worker}\n")

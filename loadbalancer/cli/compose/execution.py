@@ -17,11 +17,11 @@ from loadbalancer.cli.client import containers as connection
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.containers import run_docker
 from loadbalancer.cli.compose import description
-from loadbalancer.cli.compose.checks import restarts, upgrades
+from loadbalancer.cli.compose.checks import comparison, restarts, upgrades
 from loadbalancer.cli.compose.checks.access import list_closed_paths
 from loadbalancer.cli.compose.checks.orphans import Orphan
 from loadbalancer.cli.compose.description import ContainerChange
-from loadbalancer.cli.compose.reading import definitions
+from loadbalancer.cli.compose.reading import definitions, tables
 from loadbalancer.cli.compose.reading import model as queries
 from loadbalancer.cli.compose.reading.choices import Choices, write_choices, write_copy
 from loadbalancer.cli.compose.reading.model import Model
@@ -341,8 +341,14 @@ class Execution:
         replicas.hand_over_volumes(web, self._observed, stale or ())
         if stale is not None and removal.has_remains(web.fleet):
             image = change.own_model["services"][web.web.service]["image"]
-            with transaction.removing_on_success(stale):
+            with transaction.stopping(stale):
                 removal.retire_fleet(self._project.name, web.original_service, web.fleet, image)
+
+            resumes = replicas.may_resume(web, self._observed) and not comparison.replaces_replicas(
+                web, self._observed, tables.load_spec(self._plan, web, change.table)
+            )
+            others = replicas.keep_stale_replicas(web, self._observed, stale, resumes=resumes)
+            transaction.remove_containers([container["Id"] for container in others])
 
     def _create(self, change: WebChange) -> None:
         """Deploy a service that has no container. After a failure, the load balancer stays for its logs."""

@@ -42,9 +42,13 @@ def is_kept(details: ContainerDetails) -> bool:
     return has_marker(details["Name"], details["Id"], LEFT_MARKER, KEPT_MARKER, OLD_MARKER)
 
 
+def format_marked_name(details: ContainerDetails, marker: str) -> str:
+    return f"{get_labels(details)[LABEL_HOSTNAME]}{marker}{details['Id'][:12]}"
+
+
 async def mark_container(docker: Docker, details: ContainerDetails, marker: str) -> ContainerDetails:
     """Give a container a name with a marker, and return its inspect data. Call this in an `engine_call`."""
-    name = f"{get_labels(details)[LABEL_HOSTNAME]}{marker}{details['Id'][:12]}"
+    name = format_marked_name(details, marker)
     if details["Name"] != f"/{name}":
         with ignore_not_found():
             await docker.containers.container(details["Id"]).rename(name)

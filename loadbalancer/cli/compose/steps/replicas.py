@@ -4,7 +4,13 @@ import json
 from collections.abc import Sequence
 
 from loadbalancer.backends.docker import compose_labels
-from loadbalancer.backends.docker.containers.config import LABEL_NUMBER, get_labels, parse_replica_identity
+from loadbalancer.backends.docker.containers.config import (
+    LABEL_HOSTNAME,
+    LABEL_NUMBER,
+    get_labels,
+    parse_replica_identity,
+)
+from loadbalancer.backends.docker.containers.names import LEFT_MARKER, OLD_MARKER, format_marked_name
 from loadbalancer.backends.docker.volumes import anonymous as anonymous_volumes
 from loadbalancer.cli.client.containers import run_docker
 from loadbalancer.cli.compose.reading.model import get_container_name
@@ -66,6 +72,43 @@ def list_stale_replicas(web: WebPlan, observed: ObservedProject) -> list[Contain
         for replica in observed.list_replicas(web.fleet)
         if web.fleet not in observed.saved or get_labels(replica).get(compose_labels.LABEL_ONE_OFF) != "False"
     ]
+
+
+def may_resume(web: WebPlan, observed: ObservedProject) -> bool:
+    """Return whether stale replicas start again if their version stays, as after `docker compose down`."""
+    return web.fleet in observed.saved and not observed.list_plain(web.web.service)
+
+
+def list_abandoned_replicas(web: WebPlan, observed: ObservedProject) -> list[Container]:
+    """Return the stale replicas that leave the site even if the files are unchanged."""
+    return [] if may_resume(web, observed) else list_stale_replicas(web, observed) or []
+
+
+def keep_stale_replicas(
+    web: WebPlan, observed: ObservedProject, stale: Sequence[Container], *, resumes: bool
+) -> list[Container]:
+    """Name stopped replicas as kept containers, which the next load balancer takes over. Return those that
+    cannot be kept.
+
+    Args:
+        resumes: Whether their version stays. If not, the loss of their data has had consent.
+    """
+    has_plain = bool(observed.list_plain(web.web.service))
+    others = []
+    for replica in stale:
+        labels = get_labels(replica)
+
+        # Compose would start a kept worker. A reused replica would lack the volumes of Compose's container.
+        is_worker = labels.get(compose_labels.LABEL_ONE_OFF) == "False"
+        is_outdated = has_plain and bool(anonymous_volumes.find_unnamed_mounts(replica))
+        if is_worker or is_outdated or LABEL_HOSTNAME not in labels or "*" in web.settings.disposable:
+            others.append(replica)
+            continue
+
+        # Nobody has been asked about the files of a job.
+        marker = LEFT_MARKER if resumes or parse_replica_identity(labels) is None else OLD_MARKER
+        run_docker("rename", replica["Id"], format_marked_name(replica, marker))
+    return others
 
 
 def hand_over_volumes(web: WebPlan, observed: ObservedProject, stale: Sequence[Container]) -> None:

@@ -101,10 +101,10 @@ def list_discarded_files(
         yield from list_scaled_files(plan, web, table, observed)
         return
 
-    stale = replicas.list_stale_replicas(web, observed) or ()  # These have a note of their own.
+    abandoned = replicas.list_abandoned_replicas(web, observed)  # These have a note of their own.
     for process in web.processes:
         existing = observed.list_replicas(web.fleet, web.get_process_type(process))
-        current = (replica for replica in existing if replica not in stale)
+        current = (replica for replica in existing if replica not in abandoned)
         mounts = list_planned_mounts(plan.model, process.service)
         yield from discarded_files.list_notes(process.service, current, web.settings.disposable, mounts)
 

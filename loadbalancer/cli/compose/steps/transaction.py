@@ -262,7 +262,15 @@ def _is_serving(load_balancer: Container) -> bool:
 def removing_on_success(
     containers: Sequence[Container], release: Callable[[], None] = lambda: None
 ) -> Iterator[None]:
-    """Stop containers for the block. Remove them if it succeeds, and start them again if it fails.
+    """Like `stopping`, but it removes the containers if the block succeeds."""
+    with stopping(containers, release):
+        yield
+    remove_containers([container["Id"] for container in containers])
+
+
+@contextmanager
+def stopping(containers: Sequence[Container], release: Callable[[], None] = lambda: None) -> Iterator[None]:
+    """Stop containers for the block, and start them again if it fails.
 
     Args:
         release: Stops whatever has taken their volumes or ports, before they start again.
@@ -279,7 +287,6 @@ def removing_on_success(
                 release()
                 apply_to_containers("restart", running)  # Unlike a start, this waits for an interrupted stop.
         raise
-    remove_containers([container["Id"] for container in containers])
 
 
 def apply_to_containers(command: str, ids: Sequence[str]) -> None:
