@@ -16,6 +16,7 @@ class JobState(TypedDict):
         lines: The number of output lines so far.
         unshared_volumes: The paths at which the job has a new anonymous volume instead of the replicas' data.
             Only the response that starts a job has this field, and only if there are any.
+        kept_container: The stopped container with the data that the job has written outside its volumes.
     """
 
     id: str
@@ -29,6 +30,7 @@ class JobState(TypedDict):
     reason_code: str | None
     lines: int
     unshared_volumes: NotRequired[list[str]]
+    kept_container: NotRequired[str]
 
 
 class JobDetails(JobState):

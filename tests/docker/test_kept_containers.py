@@ -52,9 +52,9 @@ class Site:
         self.numbers = count(1)
         self.keys = {"image": name, "replicas": 1, "policy": "round-robin", "bake": 0, "skew-window": 0}
 
-    def run(self, *arguments):
+    def run(self, command, *arguments):
         with chdir(self.directory):
-            return loadbalancer(*arguments, "--url", url_of(self.lb))
+            return loadbalancer(command, "--url", url_of(self.lb), *arguments)
 
     def up(self, *options, **keys):
         lines = [f"{key} = {json.dumps(value)}" for key, value in (self.keys | keys).items()]
@@ -218,6 +218,43 @@ def test_only_data_without_consent_accumulates(site):
 
     docker("rm", kept)
     assert site.list_named() == set()
+
+
+def test_release_command_may_not_leave_its_database_behind(site):
+    migrate = {"release-command": "sh -c 'mkdir -p db; echo 1 > db/shop.db'", "env": ["A=1"]}
+    before = site.list_containers()
+
+    refused = site.up(**migrate)
+    assert refused.returncode == 1
+    (kept,) = site.list_named()
+    output = " ".join((refused.stdout + refused.stderr).split())
+    assert all(text in output for text in (kept, "`volume`", 'disposable = ["/app/db/"]'))
+    assert site.list_containers() == {*before, kept}
+
+    # Each way out works at once, and what the entry point generates is no reason to keep a container.
+    docker("rm", kept)
+    assert_succeeds(site.up(**migrate, disposable=["/app/db/"]))
+    assert_succeeds(site.up(**migrate, volume=[f"{site.name}-notes:/app/db"]))
+    assert site.list_containers("release") == set()
+
+
+def test_run_names_the_container_with_its_files(site):
+    result = site.run("run", "--", "true")
+    assert result.returncode == 0
+    assert "warning" not in result.stderr
+    assert site.list_containers("run-") == set()
+
+    result = site.run("run", "--", "sh", "-c", "echo 1 > orders.json; exit 3")
+    (kept,) = site.list_named()
+    assert result.returncode == 3
+    assert kept in result.stderr
+    assert "/app/orders.json" in docker("diff", kept)
+
+
+def test_restart_keeps_a_file_in_a_hidden_directory(site):
+    assert_succeeds(site.run("exec", "--", "sh", "-c", "mkdir ~/.shop; echo 7 > ~/.shop/orders.json"))
+    assert_succeeds(site.run("restart"))
+    assert_succeeds(site.run("exec", "--", "grep", "-q", "7", "/root/.shop/orders.json"))
 
 
 def test_rollback_says_that_the_kept_container_is_back(site):

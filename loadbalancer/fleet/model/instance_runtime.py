@@ -55,6 +55,7 @@ class InstanceRuntime:
             requires. See `fleet.health.container_healthcheck`.
         is_fresh: Whether the instance starts without the files of the replica's earlier containers.
         reuses_kept: Whether it takes the replica's last kept container, even beside one of the same version.
+        disposable: See `JobRequest`.
     """
 
     identity: ReplicaIdentity
@@ -69,6 +70,7 @@ class InstanceRuntime:
     must_pass_healthcheck: bool = field(default=False, kw_only=True)
     is_fresh: bool = field(default=False, kw_only=True)
     reuses_kept: bool = field(default=False, kw_only=True)
+    disposable: Sequence[str] | None = field(default=None, kw_only=True)
 
     # State set by the backend.
     id: str = ""

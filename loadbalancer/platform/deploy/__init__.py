@@ -5,6 +5,7 @@ The modules, in reading order:
 - `request`: the parameters of a deployment.
 - `deployer`: accepts and records deployments and rollbacks.
 - `preparation`: resolves a new version, runs its commands and stores its static files.
+- `job_data`: fails a deployment whose command has written data outside its volumes. No I/O.
 - `entry_point`: explains the commands that an image's entry point may never run. No I/O.
 - `rollout`: the state machine that decides each step. No I/O.
 - `run`: the in-memory state of the rollout in progress.

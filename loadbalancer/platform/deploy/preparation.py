@@ -39,6 +39,7 @@ from loadbalancer.platform.deploy.entry_point import (
     has_new_commands,
     list_implied_shells,
 )
+from loadbalancer.platform.deploy.job_data import reject_job_data
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
 from loadbalancer.platform.deploy.new_volumes import inherit_seeded_volumes, seed_volumes
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
@@ -89,7 +90,7 @@ def plan_commands(
         JobKind.RELEASE: config.operation.release_command or version.spec.release_command,
     }
     return [
-        JobRequest(kind, command, timeout or config.pool.timing.before)
+        JobRequest(kind, command, timeout or config.pool.timing.before, disposable=config.data.disposable)
         for kind, command in commands.items()
         if command
     ]
@@ -379,6 +380,7 @@ class VersionPreparation:
                     await self._run_command(request, version, config)
                 if self.cancelled.done():
                     return
+                reject_job_data(self.jobs[-1], version.spec, config)
             ending = "done"
         finally:
             self._command_state = ending

@@ -11,7 +11,7 @@ import re
 import shlex
 import signal
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from enum import StrEnum
@@ -29,6 +29,7 @@ from loadbalancer.config.values.shell_syntax import is_assignment
 from loadbalancer.errors import BackendError, ConflictError, LoadBalancerError, ShuttingDownError
 from loadbalancer.fleet.api_views import format_timestamp
 from loadbalancer.fleet.model.backend import FoundJob, FullBackend
+from loadbalancer.fleet.model.container_data import ContainerData
 from loadbalancer.fleet.model.freeze_gate import FreezeGate
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.inspector import Lines
@@ -94,6 +95,7 @@ class JobRequest:
         name: Tells jobs of one kind apart, such as the name of a cron job.
         attachment: Connects the standard streams to a client. The output is then neither logged nor retained.
         runs_in: The replica's instance in which an attached command runs, or None for an instance of its own.
+        disposable: The entries of `disposable` in a configuration that is not in effect yet.
     """
 
     kind: JobKind
@@ -102,6 +104,7 @@ class JobRequest:
     name: str = ""
     attachment: Attachment | None = None
     runs_in: Instance | None = None
+    disposable: Sequence[str] | None = None
 
     @property
     def is_adoptable(self) -> bool:
@@ -171,6 +174,8 @@ class Job:
         self.output = JobOutput()
         self.started_at = now
         self.finished_at: datetime | None = None
+        self.kept_data: ContainerData | None = None
+        """What the finished command has written outside its volumes, for which its container is kept."""
         self.is_interrupted = False
         """Whether `interrupt` has cancelled the job."""
         loop = asyncio.get_running_loop()
@@ -195,7 +200,7 @@ class Job:
     def describe(self) -> JobState:
         """Return the admin API's view of the job."""
         result = self.result
-        return JobState(
+        state = JobState(
             id=self.id,
             kind=self.request.kind.value,
             version=self.instance.version.number,
@@ -207,6 +212,9 @@ class Job:
             reason_code=result.reason.code if result else None,
             lines=self.output.count,
         )
+        if self.kept_data is not None:
+            state["kept_container"] = self.kept_data.name
+        return state
 
     def cancel(self) -> None:
         """Have the command stopped: SIGTERM, then SIGKILL after `--stop-timeout`."""
@@ -305,6 +313,7 @@ class JobRunner:
             grace=grace,
             attachment=request.attachment,
             runs_in=request.runs_in,
+            disposable=request.disposable,
             is_output_private=request.kind is JobKind.RUN,
             job_label=label.model_dump_json()
             if request.is_adoptable and self._backend.can_adopt_jobs
@@ -463,6 +472,10 @@ class JobRunner:
             await streams.close()
         if follower is not None:
             await asyncio.wait({follower}, timeout=0 if follower.done() else OUTPUT_TIMEOUT_SECONDS)
+
+        # Nobody waits to be told about a cron run, and the inspection would delay the next one.
+        if job.started.done() and job.request.kind is not JobKind.CRON:
+            job.kept_data = await self._backend.find_job_data(instance)
 
     async def _remove(self, instance: Instance) -> None:
         """Stop and remove a job's instance. If the backend fails until shutdown, the next start does it."""

@@ -57,8 +57,9 @@ class Engine(StartupTracker):
 
     def add(self, data, hostname="shop-1", fleet="site.shop"):
         id = str(next(self._numbers))
-        is_job = hostname.startswith("cron-")
-        identity = ReplicaIdentity(f"{hostname}-{id}", 0) if is_job else ReplicaIdentity(hostname, 1)
+        identity = ReplicaIdentity(hostname, 0 if hostname in ("before", "release") else 1)
+        if hostname.startswith(("cron-", "run")):
+            identity = ReplicaIdentity(f"{hostname}-{id}", 0)
         self.data[id] = data
         self.details[id] = {
             "Id": id,

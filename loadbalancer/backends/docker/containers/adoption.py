@@ -100,7 +100,7 @@ class ContainerAdopter:
             elif LABEL_JOB in labels and details["State"]["Status"] != "created":
                 await self._adopt_job(details, version)
             else:
-                await self._remove_leftover(details)
+                await self._end_leftover(details, version)
 
         found = sorted(ranks, key=ranks.__getitem__)
         await self._record_volumes(found, containers)
@@ -149,21 +149,23 @@ class ContainerAdopter:
         self.tracker.track(instance, details, address or "")
         self.found_jobs.append(FoundJob(instance))
 
-    async def _remove_leftover(self, details: ContainerDetails) -> None:
-        """Remove a container that belongs to no replica, and to no job that can be adopted."""
+    async def _end_leftover(self, details: ContainerDetails, version: ServiceVersion) -> None:
+        """Keep or remove a container that belongs to no replica, and to no job that can be adopted."""
         if hostname := get_labels(details).get(LABEL_HOSTNAME):
             log_interrupted_job(hostname)
 
         if details["State"]["Running"]:
-            self.job_cleanups.start(self._stop_leftover_job(details), "stop leftover job")
+            self.job_cleanups.start(self._stop_leftover_job(details, version), "stop leftover job")
+        elif hostname and details["State"]["Status"] == "exited" and self.kept.protects(version):
+            await self.kept.keep(details["Id"])
         else:
             await remove_container(self.docker, details["Id"])
 
-    async def _stop_leftover_job(self, details: ContainerDetails) -> None:
+    async def _stop_leftover_job(self, details: ContainerDetails, version: ServiceVersion) -> None:
         """Stop a job's container of an earlier run, using the grace period that it was created with."""
         try:
             await self.stop(
-                Instance(PRE_DEPLOY_IDENTITY, id=details["Id"]),
+                Instance(PRE_DEPLOY_IDENTITY, version, id=details["Id"]),
                 details["Config"].get("StopTimeout", DEFAULT_STOP_TIMEOUT_SECONDS),
             )
         except BackendError as error:

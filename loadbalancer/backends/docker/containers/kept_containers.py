@@ -1,4 +1,4 @@
-"""Keeps the stopped containers that have left their replicas, because their files may exist nowhere else.
+"""Keeps the stopped containers of former replicas and of jobs, because their files may exist nowhere else.
 
 Keeping is a rename. It takes no time and no space, and the next load balancer sees it too. Listing a
 container's files takes seconds, so a task does that afterwards, and records the result with another rename.
@@ -10,6 +10,7 @@ import math
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import PurePath
 
 import structlog
@@ -17,6 +18,7 @@ from aiodocker import Docker
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.artifacts.folders.file_kinds import FileKind
 from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.client import engine_call, find_container, remove_container
 from loadbalancer.backends.docker.containers.config import (
@@ -50,8 +52,10 @@ from loadbalancer.util.tasks import BackgroundTasks
 MAX_OLD_CONTAINERS = 3
 """How many containers without data a service keeps, in case a file was wrongly taken for a generated one."""
 
-MAX_CRON_RUNS = 10
-"""How many runs with data each cron job keeps."""
+MAX_JOB_RUNS = 10
+"""How many runs with data are kept of each cron job, of `run`, and of each command of a deployment."""
+
+_DEPLOYMENT_JOBS = ("before", "release")
 
 log = structlog.get_logger(__name__)
 
@@ -80,14 +84,20 @@ class KeptContainers:
         self._containers: dict[str, ContainerDetails] = {}
         self._empty: set[str] = set()
         """The IDs of those that are known to have no data. An old one may have some, and can be reused."""
+        self._own_disposable: dict[str, Collection[str]] = {}
+        self._job_data: dict[str, ContainerData] = {}
         self._lock = asyncio.Lock()
         """Keeps a sweep from renaming a container that is being reused."""
         self.sweeps = BackgroundTasks()
 
-    def protects(self, version: ServiceVersion) -> bool:
-        """Return whether the containers of a version may have files that somebody would miss."""
+    def protects(self, version: ServiceVersion, disposable: Collection[str] | None = None) -> bool:
+        """Return whether the containers of a version may have files that somebody would miss.
+
+        Args:
+            disposable: The entries that apply instead of the service's.
+        """
         is_sample = version.spec.container_template is None and is_sample_or_variant(version.spec)
-        return not is_sample and "*" not in self._get_disposable()
+        return not is_sample and "*" not in (self._get_disposable() if disposable is None else disposable)
 
     async def find_data(self, container_id: str, anonymous: Collection[str] = ()) -> ContainerData:
         """Return the data in a container, and in its anonymous volumes at the given mount points."""
@@ -111,12 +121,20 @@ class KeptContainers:
         if instance.serving_since > self._accepted.get(instance.id, math.inf):
             del self._accepted[instance.id]
 
-    async def keep(self, container_id: str) -> None:
-        """Keep a stopped container, which gives up its name."""
-        async with engine_call("keep a replica's container"):
+    async def keep(self, container_id: str, disposable: Collection[str] | None = None) -> None:
+        """Keep a stopped container, which gives up its name. `disposable` is as in `protects`."""
+        async with engine_call("keep a stopped container"):
             if details := await find_container(self._docker, container_id):
                 self._containers[container_id] = await mark_container(self._docker, details, LEFT_MARKER)
+                if disposable is not None:
+                    self._own_disposable[container_id] = disposable
                 self.start_sweep()
+
+    async def wait_for_job_data(self, container_id: str) -> ContainerData | None:
+        """Wait until a job's container has been inspected, and return its data if it stays."""
+        if container_id in self._containers:
+            await self.sweeps.join()
+        return self._job_data.pop(container_id, None)
 
     def list_reusable(self, version: ServiceVersion) -> list[ReplicaIdentity]:
         """Return the replicas that may get a container of `version` back, starting with the last to stop."""
@@ -196,12 +214,7 @@ class KeptContainers:
             if _is_marked(details, KEPT_MARKER):
                 return
 
-            # A replica's anonymous volumes outlast its container, and those of a job do not.
-            anonymous = find_unnamed_mounts(details) if _find_cron_job(details) else {}
-            rules = ContainerRules(
-                self._get_disposable(), anonymous, seeded=self._copied.get(container_id, ())
-            )
-            data = await self._startups.inspect(self._docker, container_id, details["Name"][1:], rules)
+            data = await self._inspect(details)
             if not data.has_data:
                 self._empty.add(container_id)
 
@@ -210,6 +223,8 @@ class KeptContainers:
             async with engine_call("rename a kept container"):
                 renamed = self._containers[container_id] = await mark_container(self._docker, details, marker)
             if marker == KEPT_MARKER:
+                if _find_job(details):
+                    self._job_data[container_id] = replace(data, name=renamed["Name"][1:])
                 log.info(
                     "stopped container is kept for its data",
                     code=LogCode.CONTAINER_KEPT,
@@ -217,22 +232,36 @@ class KeptContainers:
                     reason=data.problem or None,
                 )
 
+    async def _inspect(self, details: ContainerDetails) -> ContainerData:
+        container_id, job = details["Id"], _find_job(details)
+        rules = ContainerRules(
+            self._own_disposable.get(container_id, self._get_disposable()),
+            find_unnamed_mounts(details) if job else {},  # Those of a replica outlast its container.
+            seeded=self._copied.get(container_id, ()),
+        )
+        data = await self._startups.inspect(self._docker, container_id, details["Name"][1:], rules)
+        if job not in _DEPLOYMENT_JOBS:
+            return data
+
+        # Such a command precedes the first request, so its other files are generated, like those of a start.
+        return replace(data, files=[file for file in data.files if file.kind is not FileKind.UNKNOWN])
+
     async def _delete_surplus(self) -> None:
         counts: Counter[str] = Counter()
         for details in self._list_newest_first(OLD_MARKER, KEPT_MARKER):
-            job = _find_cron_job(details)
+            job = _find_job(details)
             if _is_marked(details, OLD_MARKER) and job:
                 await self._delete(details, "the run has written no data")
             elif _is_marked(details, OLD_MARKER) or job:
                 counts[job] += 1
-                if counts[job] > (limit := MAX_CRON_RUNS if job else MAX_OLD_CONTAINERS):
+                if counts[job] > (limit := MAX_JOB_RUNS if job else MAX_OLD_CONTAINERS):
                     await self._delete(details, f"{limit} later ones are kept")
 
     async def _delete(self, details: ContainerDetails, reason: str) -> None:
         if self._containers.pop(details["Id"], None) is None:  # No start may claim it meanwhile.
             return
         try:
-            await remove_container(self._docker, details["Id"], keep_volumes=not _find_cron_job(details))
+            await remove_container(self._docker, details["Id"], keep_volumes=not _find_job(details))
         except BackendError:
             self._containers[details["Id"]] = details
             raise
@@ -245,6 +274,8 @@ class KeptContainers:
         self._containers.pop(container_id, None)
         self._accepted.pop(container_id, None)
         self._empty.discard(container_id)
+        self._own_disposable.pop(container_id, None)
+        self._job_data.pop(container_id, None)
         self._startups.forget(container_id)
 
 
@@ -269,10 +300,10 @@ def _is_marked(details: ContainerDetails, *markers: str) -> bool:
     return has_marker(details["Name"], details["Id"], *markers)
 
 
-def _find_cron_job(details: ContainerDetails) -> str:
-    """Return what the hostnames of a cron job's runs have in common, or an empty string for a replica."""
+def _find_job(details: ContainerDetails) -> str:
+    """Return what the hostnames of a job's runs have in common, or an empty string for a replica."""
     labels = get_labels(details)
-    return "" if parse_replica_identity(labels) else labels[LABEL_HOSTNAME].rpartition("-")[0]
+    return "" if parse_replica_identity(labels) else labels[LABEL_HOSTNAME].rsplit("-", 1)[0]
 
 
 def _is_same_version(kept: ServiceVersion, wanted: ServiceVersion) -> bool:

@@ -2,11 +2,14 @@
 
 import asyncio
 from datetime import UTC, datetime
+from pathlib import PurePath
 
 import pytest
 
+from loadbalancer.artifacts.folders.file_kinds import FileKind
+from loadbalancer.backends.docker.containers.adoption import ContainerAdopter
 from loadbalancer.backends.docker.containers.kept_containers import list_kept_data
-from loadbalancer.fleet.model.container_data import ContainerData
+from loadbalancer.fleet.model.container_data import ContainerData, WrittenFile
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.instance import Instance
 from tests.support.docker.stopped_containers import DATA, NO_DATA, VERSION, Engine
@@ -28,15 +31,26 @@ async def test_containers_without_data_never_push_out_one_with_data(data):
     assert [*engine.details] == [with_data]
 
 
-async def test_each_cron_job_keeps_its_last_ten_runs_with_data():
+@pytest.mark.parametrize("job", ["cron-report", "run", "release"])
+async def test_each_job_keeps_its_last_ten_runs_with_data(job):
     engine = Engine()
     rare = await engine.leave(DATA, "cron-dump")
-    runs = [await engine.leave(DATA, "cron-report") for _ in range(12)]
+    runs = [await engine.leave(DATA, job) for _ in range(12)]
     assert await engine.list_named() == [rare, *runs[-10:]]
 
     del engine.details[runs.pop()]
-    runs.append(await engine.leave(DATA, "cron-report"))
+    runs.append(await engine.leave(DATA, job))
     assert await engine.list_named() == [rare, *runs[-10:]]
+
+
+@pytest.mark.parametrize(("job", "is_kept"), [("run", True), ("release", False), ("before", False)])
+async def test_file_of_unknown_kind_is_no_data_in_a_deployment(job, is_kept):
+    engine = Engine()
+    settings = WrittenFile(PurePath("/app/config.json"), FileKind.UNKNOWN, None)
+    id = await engine.leave(ContainerData("", [settings]), job)
+
+    assert (id in engine.details) is is_kept
+    assert (await engine.kept.wait_for_job_data(id) is not None) is is_kept
 
 
 @pytest.mark.parametrize("has_served_again", [False, True])
@@ -118,3 +132,14 @@ async def test_container_stays_named_if_a_later_inspection_would_miss_its_data()
     await engine.leave(NO_DATA)
     assert await engine.list_named() == [id]
     assert await engine.kept.claim(Instance(ReplicaIdentity("shop-1", 1), VERSION)) is not None
+
+
+async def test_run_that_has_ended_during_a_crash_is_kept():
+    engine = Engine()
+    id = engine.add(DATA, "run")
+    unused = dict.fromkeys(("networks", "tracker", "volumes", "anonymous_volumes", "stop"))
+    adopter = ContainerAdopter(docker=engine, fleet="site.shop", kept=engine.kept, **unused)
+
+    await adopter._end_leftover(engine.details[id], VERSION)
+    await engine.kept.sweeps.join()
+    assert await engine.list_named() == [id]

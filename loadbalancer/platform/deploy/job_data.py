@@ -1,0 +1,39 @@
+"""Fails a deployment whose command has written a database or uploads that no replica would see. No I/O."""
+
+import json
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.errors import BackendError
+from loadbalancer.platform.jobs.runner import Job
+from loadbalancer.platform.state.effective_config import EffectiveConfig
+
+MAX_NAMED_PATHS = 10
+
+
+def reject_job_data(job: Job, spec: ServiceSpec, config: EffectiveConfig) -> None:
+    """Raise `BackendError` if the container of a finished command is kept for the files that it has."""
+    data = job.kept_data
+    if data is None or not data.files:
+        return
+
+    places = {f"{file.directory}/" if file.directory else str(file.path) for file in data.files}
+    paths = sorted(places)[:MAX_NAMED_PATHS]
+    is_compose = spec.container_template is not None
+
+    key = "`volumes`" if is_compose else "`volume`"
+    keeping = f"to keep it, mount a named volume there with {key}"
+    if not all(file.directory for file in data.files):
+        keeping = f"to keep it, use a directory without code, and mount a named volume there with {key}"
+
+    value = json.dumps([*config.data.disposable, *paths], ensure_ascii=False)
+    discarding = Remedy("if it may be lost, set", f"disposable = {value}")
+    if is_compose:
+        discarding = Remedy("if it may be lost, add this to x-loadbalancer", f"disposable: {value}")
+
+    summary = (
+        f"the {job.request.kind} command has written data outside its volumes, which no replica would see: "
+        f"{', '.join(paths)} in the container {data.name}"
+    )
+    raise BackendError(Problem(summary, keeping, discarding), code=ErrorCode.PRE_DEPLOY_FAILED)
