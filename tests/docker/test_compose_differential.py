@@ -224,7 +224,7 @@ def test_data_and_versions_survive_when_compose_replaces_the_load_balancer(
     # The replica, Compose's container, and the new version: the old one does not run on newer data.
     assert (ours.directory / "web/starts").read_text().split() == ["1", "1", "2"]
 
-    ours.loadbalancer("rollback")
+    ours.loadbalancer("rollback", "--yes")
     ours.wait_for_addresses("1")
     assert ours.get_release() == "1"
 
@@ -263,7 +263,7 @@ def test_a_change_of_a_worker_loses_no_data_unannounced(ours: ProbeProject) -> N
     ours.loadbalancer("up", "--worker", "", "--yes")
     assert "jobs/anonymous/rows.db" in ours.add_files("last")
 
-    assert f"{ours.name}-jobs-1" in ours.loadbalancer("rollback", status=1)
+    assert f"{ours.name}-jobs-1" in ours.loadbalancer("rollback", "--yes", status=1)
 
 
 @pytest.mark.long
@@ -277,8 +277,8 @@ def test_up_leads_back_to_the_data_of_a_stopped_replica(ours: ProbeProject) -> N
     remedy = f"rm --force {ours.name}-web-1"
     assert remedy in ours.loadbalancer("up", status=1)
     docker(*remedy.split())
-    assert "would lose: /files/container/first" in ours.loadbalancer("up", "--yes")
-    assert "web/anonymous/first" in ours.add_files("last")
+    assert "would lose" not in ours.loadbalancer("up")
+    assert {"web/anonymous/first", "web/container/first"} <= ours.add_files("last")
 
 
 @pytest.mark.long
