@@ -1,6 +1,7 @@
 """What commands say about the files and containers that they remove from a Compose project."""
 
 import re
+import subprocess
 
 import pytest
 
@@ -133,7 +134,7 @@ def test_status_names_the_container_to_copy_from(project: UserProject) -> None:
     sleeps = "x-loadbalancer: {target-concurrency: 5, min-replicas: 0, sleep-after: 1}"
     project.write("compose.override.yaml", sleeps)
     project.loadbalancer("up", "--yes")
-    eventually(lambda: "docker cp" in project.loadbalancer("status"), "the container is kept")
+    eventually(lambda: "how to copy" in project.loadbalancer("status"), "the container is kept")
 
     (container,) = project.list_replicas(project.name, "{{.Names}}")
     assert container != hostname
@@ -164,7 +165,17 @@ def test_the_advised_volume_is_a_valid_edit_that_a_dry_run_cannot_compare(projec
     mounts, declared = re.search(r"add (\[.*?\]) to the .* and `(.*?)` to the top-level", advice).groups()
     project.write("compose.yaml", f"{COMPOSE_FILE}    volumes: {mounts}\nvolumes:\n  {declared}\n")
     assert "does not compare" in project.loadbalancer("up", "--dry-run")
-    assert "does not compare" not in project.loadbalancer("up", "--yes")
+
+    steps = re.findall(
+        r"^    ((?:loadbalancer|docker) .*)", project.loadbalancer("up", status=1), re.MULTILINE
+    )
+    for step in steps:
+        if step.startswith("docker"):
+            subprocess.run(step, shell=True, check=True, timeout=300)
+        else:
+            assert "does not compare" not in project.loadbalancer(*step.split()[1:])
+    assert project.get_release() == "two"
+    project.check_rows()
 
 
 def test_a_lower_limit_lowers_the_count(project: UserProject) -> None:

@@ -198,7 +198,7 @@ def test_no_acknowledged_write_disappears_in_random_events(site, seed):
 
 def test_only_data_without_consent_accumulates(site):
     site.write()
-    assert site.lb.call("DELETE", "/rm", {"n": 1}).status == 200
+    assert "is stopped and kept" in site.run("rm", "1").stderr
     assert site.lb.call("POST", "/add", {"n": 1}).status == 200
     site.wait_until_judged()
     (kept,) = site.list_named()

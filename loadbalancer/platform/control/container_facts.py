@@ -239,7 +239,7 @@ async def inspect_replicas(
     has_files = any(container.files for container in containers)
     spec = new or service.pool.running_spec
     settings = DataSettings(
-        spec.volumes,
+        spec.all_volumes,
         disposable,
         to_seed,
         is_compose=spec.container_template is not None,

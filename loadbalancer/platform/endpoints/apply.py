@@ -64,9 +64,7 @@ def add_apply_endpoints(app: Quart, control: Control) -> None:
         if query.check:
             return respond_with_plan(await control.forgetting.plan(name))
 
-        message = (
-            f"deleted the saved versions of {name}, with whatever was written to their folders or containers"
-        )
+        message = f"deleted the saved versions of {name}"
         if archive := await control.run(control.forgetting.run(name, query.consent)):
             message += f", and moved its persistent data to {archive}; a new {name} starts without that data"
         await control.run(control.upgrade.forget(name))

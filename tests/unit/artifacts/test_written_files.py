@@ -7,6 +7,7 @@ import pytest
 
 from loadbalancer.artifacts.folders.data_comparison import DataRules
 from loadbalancer.config.options.data import check_persistent_paths
+from loadbalancer.platform.plan.checks.advice import advise_on_written_data
 from tests.support.folders import write_files
 from tests.support.version_folders import VersionFolders
 
@@ -23,7 +24,7 @@ CODE = {"static/site.css": "", "static/uploads/sample.png": "", "static/img/logo
         ("media/2026/notes.log", "media/"),
         ("static/uploads/7/page.html", "static/uploads/7/"),
         ("static/uploads/7.png", "static/uploads/"),
-        ("static/img/7.png", "static/img/"),
+        ("static/img/7.png", "static/img/7.png"),
         ("dist/uploads/7", "dist/"),
         ("pg/PG_VERSION", "pg/"),
     ],
@@ -138,3 +139,35 @@ async def test_disposable_paths_are_not_named(tmp_path: Path, patterns: list[str
     running = await folders.serve({"media/a/b": "", "notes.txt": "", "a/[1].db": ""})
     data = await folders.manager.compare_data(running, "", DataRules(disposable=patterns))
     assert data.written == ()
+
+
+async def advise(tmp_path: Path, written: list[str], code: dict[str, str]) -> list[str]:
+    folders = VersionFolders(tmp_path)
+    running = await folders.serve(dict.fromkeys(written, "written"), code)
+    return advise_on_written_data("shop", await folders.compare(running, []), [], [])
+
+
+async def test_uploads_among_the_code_must_move(tmp_path: Path) -> None:
+    keeping, discarding = await advise(tmp_path, ["static/a.jpg", "static/b.jpg", "static/c.json"], CODE)
+
+    assert 'persist = ["static/uploads/", "static/c.json"]' in keeping
+    assert [command["name"] for command in keeping.commands] == ["pause", "exec", "up", "resume"]
+    assert 'disposable = ["static/*.jpg", "static/c.json"]' in discarding
+
+
+@pytest.mark.parametrize(
+    ("own", "is_hidden"), [("default.png", True), (".gitkeep", False), ("seed.db", False)]
+)
+async def test_advice_says_if_a_directory_has_files_of_the_code(
+    tmp_path: Path, own: str, is_hidden: bool
+) -> None:
+    keeping, _ = await advise(tmp_path, ["media/7.png"], {f"media/{own}": ""})
+
+    assert 'persist = ["media/"]' in keeping
+    assert ("own files out of media/" in keeping) is is_hidden
+
+
+async def test_advised_lines_have_every_path(tmp_path: Path) -> None:
+    names = [f"{number}.json" for number in range(12)]
+    for line in await advise(tmp_path, names, CODE):
+        assert all(f'"{name}"' in line for name in names)

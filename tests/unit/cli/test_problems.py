@@ -7,9 +7,10 @@ import click
 import pytest
 
 from loadbalancer.api.commands import Command
+from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Problem, Remedy, join_output, split_output
 from loadbalancer.cli.commands.root import commands
-from loadbalancer.cli.output import problems
+from loadbalancer.cli.output import plan_notes, problems
 from loadbalancer.cli.output.hints import CommandTarget, set_target
 from loadbalancer.cli.output.messages import wrap_line
 from loadbalancer.fleet.rules.exit_reasons import strip_log_tail
@@ -76,3 +77,15 @@ def test_narrow_terminal_breaks_neither_output_nor_steps(monkeypatch):
 def test_lint_refuses_a_command_in_plain_text(tmp_path, source, count):
     (tmp_path / "module.py").write_text(source)
     assert len(list(find_violations(tmp_path))) == count
+
+
+@pytest.mark.parametrize("yes", [False, True])
+def test_confirmed_removal_prints_no_advice_for_its_containers(yes, capsys):
+    finding = Finding(Kind.DELETES_FILES, "shop", "it has data", [Remedy("run", Command("pause"))], "data")
+    with click.Context(commands) as context:
+        context.params["yes"] = yes
+        plan_notes.print_notes([finding.to_note()])
+
+    output = capsys.readouterr().err
+    assert "it has data" in output
+    assert ("pause" in output) is not yes

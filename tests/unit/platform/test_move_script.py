@@ -3,12 +3,12 @@
 import sqlite3
 import subprocess
 from contextlib import closing
-from pathlib import Path
+from pathlib import Path, PurePath
 
 import pytest
 
 from loadbalancer.fleet.model.container_data import MOVE_RECORD
-from loadbalancer.platform.plan.checks.move_script import format_move
+from loadbalancer.platform.plan.checks.move_script import format_move, format_upload_move
 from tests.support.folders import write_files
 
 
@@ -58,3 +58,18 @@ def test_nothing_moves_to_a_place_that_has_such_data(tmp_path: Path, old: str, n
     refused = run(format_move(tmp_path, ["app.db*", "*.jpg"]))
     assert (refused.returncode, read_files(tmp_path)) == (1, files)
     assert f"data/{new}" in refused.stderr
+
+
+def test_moved_uploads_stay_readable_and_replace_nothing(tmp_path: Path) -> None:
+    write_files(tmp_path, {"static/-a b.jpg": "photo", "static/site.css": "code"})
+    script = f"cd {tmp_path} && " + format_upload_move({PurePath("static"): [".jpg"]})
+    moved = {"static/uploads/-a b.jpg": "photo", "static/site.css": "code"}
+
+    assert [run(script).returncode for _ in range(2)] == [0, 0]
+    assert read_files(tmp_path) == moved
+    assert (tmp_path / "static/-a b.jpg").read_text() == "photo"
+
+    clash = {"static/c.jpg": "new", "static/uploads/c.jpg": "old"}
+    write_files(tmp_path, clash)
+    assert run(script).returncode != 0
+    assert read_files(tmp_path) == moved | clash

@@ -32,7 +32,7 @@ from loadbalancer.backends.docker.volumes.writable_layer import (
 )
 from loadbalancer.config.values.data_paths import is_covered, is_disposable
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules, WrittenFile
+from loadbalancer.fleet.model.container_data import MOVE_DIRECTORY, ContainerData, ContainerRules, WrittenFile
 
 INSPECTION_TIMEOUT_SECONDS = 30.0
 """Limits the inspection of a container, so that one that hangs cannot prevent a rollback."""
@@ -199,6 +199,8 @@ class WrittenContainerFiles:
         """The paths that were copied into this container from one that could not start."""
         self._kinds: dict[PurePath, FileKind] = {}
         self._has_code: dict[PurePath, bool] = {PurePath("/"): True}
+        self._mixed: set[PurePath] = set()
+        """The directories that are meant for data, although the image has files there."""
 
     async def inspect(self, name: str, volumes: Mapping[PurePath, float]) -> ContainerData:
         """Return the container's data. If this is interrupted, `summarize` returns what has been found.
@@ -230,7 +232,7 @@ class WrittenContainerFiles:
         kinds = sorted(self._kinds.items())
         files = [WrittenFile(path, kind, self._choose_directory(path)) for path, kind in kinds]
         code = [directory for directory in self._rules.seeded if self._has_code.get(directory)]
-        return ContainerData(name, files, problem, code, str(self._home))
+        return ContainerData(name, files, problem, {*code, *self._mixed}, str(self._home))
 
     async def _list_layer(self) -> set[PurePath]:
         """Classify the changes of the writable layer by their names, and return those that count."""
@@ -433,7 +435,7 @@ class WrittenContainerFiles:
         return self._has_code[directory]
 
     async def _find_code(self, directory: PurePath) -> bool:
-        """Return whether the image has files in a directory, other than placeholders and sample data."""
+        """Return whether the image has files in a directory that rule out a volume there."""
         # The files of a volume are missing from the changes, so they would all pass for those of the image.
         if directory in self._added or is_covered(directory, self._mount_points):
             return False
@@ -442,12 +444,20 @@ class WrittenContainerFiles:
         if archive is None:
             return not file_kinds.is_data_directory(directory.name)
 
+        # Advice to move data from `data` to `data/data` would be absurd, unless the program itself is there.
+        is_move_target = directory.name == MOVE_DIRECTORY and not self._home.is_relative_to(directory)
+
         for member in list_members(archive):
             path = directory.parent / member.name
-            is_sample = file_kinds.has_upload_suffix(path) or file_kinds.has_database_suffix(path)
+            is_seed = path.name.startswith(".") or file_kinds.has_database_suffix(path)
             is_written = path in self._changed or is_covered(path, self._mount_points)
-            if member.isfile() and not (is_written or path.name.startswith(".") or is_sample):
+            if not member.isfile() or is_written or is_seed:
+                continue
+
+            is_sample = file_kinds.has_upload_suffix(path) and file_kinds.is_data_directory(directory.name)
+            if not (is_sample or is_move_target):
                 return True
+            self._mixed.add(directory)
 
         # A large database may have hidden the rest, and then only the directory's name is left to go by.
         return len(archive) == DIRECTORY_ARCHIVE_BYTES and not file_kinds.is_data_directory(directory.name)

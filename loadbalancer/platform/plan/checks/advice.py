@@ -4,8 +4,11 @@ import json
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import PurePath, PurePosixPath
 
+from loadbalancer.api.commands import Command
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Remedy
+from loadbalancer.artifacts.folders.data_comparison import FolderData
+from loadbalancer.artifacts.folders.file_kinds import has_upload_suffix
 from loadbalancer.config.values.data_paths import (
     FILE_PREFIX,
     PersistentPath,
@@ -13,9 +16,10 @@ from loadbalancer.config.values.data_paths import (
     parse_paths,
 )
 from loadbalancer.config.values.mounts import Mount
+from loadbalancer.platform.plan.checks.move_script import UPLOAD_DIRECTORY, format_upload_move
 
 MAX_LISTED_PATHS = 10
-"""A note names no more paths. If the user keeps those, the next plan names the others."""
+"""A sentence names no more paths. A line to paste has all of them."""
 
 REPLACED_LINK_ADVICE = (
     "if the program replaces that path, move it into a directory, together with any journal such as a -wal "
@@ -24,28 +28,61 @@ REPLACED_LINK_ADVICE = (
 
 
 def advise_on_written_data(
-    entries: Sequence[str], persist: Sequence[str], disposable: Sequence[str]
+    name: str, data: FolderData, persist: Sequence[str], disposable: Sequence[str]
 ) -> list[Remedy]:
-    """Return the line that keeps the data at `entries`, and the line that gives it up.
+    """Return the way to keep the undeclared data of a folder, and the line that gives it up.
 
     Args:
-        persist: The present value of that key, which the first line extends.
-        disposable: The present value of that key, which the second line extends.
+        persist: The present value of that key, which the first remedy extends.
+        disposable: The present value of that key, which the second remedy extends.
     """
-    listed = entries[:MAX_LISTED_PATHS]
-    kept = [text for text in persist if not is_covered(PersistentPath.parse(text).path, parse_paths(listed))]
-    paths = (text.removeprefix(FILE_PREFIX) for text in listed)
-    return [
-        Remedy("to keep it, set", f"persist = {_format_list([*kept, *listed])}"),
-        advise_on_discarding(disposable, paths),
-    ]
+    # The next upload will have another name, so one that lies among the code needs a directory of its own.
+    suffixes: dict[PurePath, dict[str, None]] = {}
+    added, discarded = [], []
+    for text in data.undeclared:
+        path = PurePath(text)
+        if text in data.written and not text.endswith("/") and has_upload_suffix(path):
+            suffixes.setdefault(path.parent, {})[path.suffix] = None
+            added.append(f"{path.parent / UPLOAD_DIRECTORY}/")
+            discarded.append(str(path.with_name(f"*{path.suffix}")))
+        else:
+            added.append(text)
+            discarded.append(text.removeprefix(FILE_PREFIX))
+
+    covered = set(parse_paths(added))
+    kept = [text for text in persist if not is_covered(PersistentPath.parse(text).path, covered)]
+    line = f"persist = {_format_list([*kept, *dict.fromkeys(added)])}"
+
+    keeping = Remedy("to keep it, set", line)
+    if suffixes:
+        places = ", ".join(f"{directory / UPLOAD_DIRECTORY}/" for directory in suffixes)
+        keeping = Remedy(
+            f"keeping a directory of the code would hide later versions, so make the program use {places}, "
+            f"set `{line}`, and run",
+            Command("pause", ["--maintenance"], name),
+            Command("exec", ["--", "sh", "-c", format_upload_move(suffixes)], name),
+            Command("up"),
+            Command("resume", service=name),
+        )
+    return [warn_of_own_files(keeping, data.mixed), advise_on_discarding(disposable, discarded)]
+
+
+def warn_of_own_files(remedy: Remedy, directories: Sequence[str]) -> Remedy:
+    """Return `remedy` with its precondition, if it keeps `directories` that also hold files of the code."""
+    if not directories:
+        return remedy
+    return Remedy(
+        f"first move your code's own files out of {list_paths(directories)}, because no later version "
+        f"could change or add one there. {remedy.advice[0].upper()}{remedy.advice[1:]}",
+        *remedy.steps,
+    )
 
 
 def advise_on_discarding(
     present: Collection[str], added: Iterable[str], *, is_compose: bool = False
 ) -> Remedy:
     """Return the line that extends `disposable` by the `added` entries."""
-    value = _format_list([*present, *list(dict.fromkeys(added))[:MAX_LISTED_PATHS]])
+    value = _format_list([*present, *dict.fromkeys(added)])
     if is_compose:
         return Remedy("if it may be lost, add this to x-loadbalancer", f"disposable: {value}")
     return Remedy("if it may be lost, set", f"disposable = {value}")

@@ -23,8 +23,9 @@ from loadbalancer.platform.plan.checks.advice import (
     MAX_LISTED_PATHS,
     advise_on_discarding,
     list_paths,
+    warn_of_own_files,
 )
-from loadbalancer.platform.plan.checks.move_script import format_move
+from loadbalancer.platform.plan.checks.move_script import format_copy, format_move
 from loadbalancer.platform.state.config_file import UNKNOWN_FILE
 
 
@@ -42,6 +43,7 @@ class DataSettings:
         autoscaled_to: The value of `max-replicas` if the step leaves the containers to autoscaling, instead
             of removing them.
         is_project: Whether `up` deploys the service, and not `apply`.
+        is_plain: Whether Compose runs the containers, so that no load balancer can pause their requests.
         existing_volumes: The names that a new volume must not get, because it would then start with no copy.
     """
 
@@ -52,6 +54,7 @@ class DataSettings:
     previous: Sequence[str] = ()
     autoscaled_to: int | None = None
     is_project: bool = True
+    is_plain: bool = False
     existing_volumes: Collection[str] = ()
 
     def make_deploy_command(self, *options: str) -> Command:
@@ -107,7 +110,7 @@ def check_containers(
             summary = _describe_autoscaled_data(with_data, settings.autoscaled_to)
 
         files = [file for container in with_data for file in container.files]
-        remedies = [_advise_on_keeping(service, files, settings), _advise_on_discarding(files, settings)]
+        remedies = [_advise_on_keeping(service, with_data, settings), _advise_on_discarding(files, settings)]
         yield Finding(Kind.DELETES_FILES, service, summary, remedies, cost=cost)
 
 
@@ -222,45 +225,63 @@ def _choose_disposable_entry(file: WrittenFile) -> str:
     return _format_path(file)
 
 
-def _advise_on_keeping(service: str, files: Sequence[WrittenFile], settings: DataSettings) -> str:
-    for file in files:
-        if file.kind is FileKind.DECLARED:
-            return _advise_on_hidden_files(file.directory)
-
+def _advise_on_keeping(service: str, containers: Sequence[ContainerData], settings: DataSettings) -> Remedy:
+    # The copy ends with `--yes`, so it must wait until every other file has a volume too.
+    files = [
+        file for container in containers for file in container.files if file.kind is not FileKind.DECLARED
+    ]
     among_code = [file for file in files if file.directory is None]
-    directories = {file.directory or file.path.parent / MOVE_DIRECTORY for file in files}
+    directories = set(map(_choose_place, files))
     outermost = sorted(path for path in directories if not is_covered(path, directories - {path}))
 
+    # Each copy by hand goes to the top of a mount.
+    key, added = _add_volumes(service, sorted(directories) if settings.is_compose else outermost, settings)
+
+    moved = dict.fromkeys(f"{_choose_place(file)}/" for file in among_code)
+    edits = [f"make the program use {', '.join(moved)}"] if moved else []
+    if settings.to_seed is None and not settings.is_compose:
+        # The nodes of a Swarm have their own containers and volumes.
+        steps = ["copy it out with `docker cp`", *([f"set {key}"] if added else []), *edits]
+        remedy = Remedy(f"to keep it, {', '.join(steps)}, deploy with --yes, and copy it into the new task")
+    elif not files or (settings.is_compose and not added):
+        remedy = _advise_on_copy(service, containers, settings, edits)
+    elif settings.is_compose:
+        # Only then does the volume exist, under the name that Compose gives it.
+        steps = [_describe_compose_volumes(added), *edits]
+        remedy = Remedy(
+            f"to keep it, {', '.join(steps)}, and run `up`, which then says how to copy the files"
+        )
+    elif among_code:
+        remedy = _advise_on_move(service, among_code, key, settings.make_deploy_command())
+    else:
+        advice = "to keep it, deploy with this volume, which starts with these files"
+        remedy = Remedy(advice, key, settings.make_deploy_command())
+
+    with_code = {path for container in containers for path in container.code_directories}
+    return warn_of_own_files(remedy, [f"{path}/" for path in outermost if path in with_code])
+
+
+def _choose_place(file: WrittenFile) -> PurePath:
+    return file.directory or file.path.parent / MOVE_DIRECTORY
+
+
+def _add_volumes(
+    service: str, directories: Sequence[PurePath], settings: DataSettings
+) -> tuple[str, list[str]]:
+    """Return the line that has a volume at each of `directories`, and the entries that are new in it."""
     # A named volume may already have the data, as after a failed attempt. Only an anonymous one gives way.
     mounts = {volume: parse_mount(volume) for volume in settings.volumes}
     kept = {
         text: mount
         for text, mount in mounts.items()
-        if mount.source or PurePath(mount.target) not in outermost
+        if mount.source or PurePath(mount.target) not in directories
     }
     added: list[str] = []
-    for path in outermost:
+    for path in directories:
         if all(PurePath(mount.target) != path for mount in kept.values()):
             taken = {*settings.existing_volumes, *(parse_mount(volume).source for volume in (*kept, *added))}
             added.append(f"{_choose_volume_name(service, path, taken)}:{path}")
-    key = f"volume = {json.dumps([*kept, *added], ensure_ascii=False)}"
-
-    if settings.to_seed is None:
-        steps = ["copy it out with `docker cp`"]
-        if added:
-            steps.append(_describe_compose_volumes(added) if settings.is_compose else f"set {key}")
-        if among_code:
-            steps.append(f"make the program use {list_paths([f'{path}/' for path in outermost])}")
-        return f"to keep it, {', '.join(steps)}, and copy it back after the deployment"
-
-    if among_code:
-        return _advise_on_move(service, among_code, key, settings.make_deploy_command())
-
-    return Remedy(
-        "to keep it, deploy with this volume, which starts with these files",
-        key,
-        settings.make_deploy_command(),
-    )
+    return f"volume = {json.dumps([*kept, *added], ensure_ascii=False)}", added
 
 
 def _describe_compose_volumes(mounts: Sequence[str]) -> str:
@@ -272,15 +293,36 @@ def _describe_compose_volumes(mounts: Sequence[str]) -> str:
     )
 
 
-def _advise_on_hidden_files(directory: PurePath | None) -> str:
-    return (
-        f"the mount at {directory} would hide it, because it gets no copy; to keep it, copy it out with "
-        "`docker cp`, and copy it back after the deployment"
-    )
+def _advise_on_copy(
+    service: str, containers: Sequence[ContainerData], settings: DataSettings, edits: Sequence[str]
+) -> Remedy:
+    """Return the steps that fill the mounts which get no copy, before any visitor can find them empty."""
+    sources = {PurePath(mount.target): mount.source for mount in map(parse_mount, settings.volumes)}
+
+    copies = []
+    for container in containers:
+        places = {file.directory for file in container.files}
+        copies += [
+            format_copy(container.name, path, source) for path, source in sources.items() if path in places
+        ]
+
+        among_code = _group_patterns([file for file in container.files if file.directory is None])
+        for directory, patterns in among_code.items():
+            source = sources[directory / MOVE_DIRECTORY]
+            copies.append(format_copy(container.name, directory, source, patterns))
+
+    advice = f"nothing is copied into the new mount, so to keep the data, {' and '.join([*edits, 'run'])}"
+    deploy = settings.make_deploy_command("--yes")
+    if settings.is_plain:
+        stop = shlex.join(["docker", "stop", *(container.name for container in containers)])
+        return Remedy(f"{advice} this, with the arguments that you gave to `up`", stop, *copies, deploy)
+
+    pause, resume = Command("pause", ["--maintenance"], service), Command("resume", service=service)
+    return Remedy(advice, pause, *copies, deploy, resume)
 
 
-def _advise_on_move(service: str, files: Sequence[WrittenFile], key: str, deploy: Command) -> Remedy:
-    """Return the steps that move files out of the code."""
+def _group_patterns(files: Sequence[WrittenFile]) -> dict[PurePath, dict[str, None]]:
+    """Return the shell patterns that match the files, by directory."""
     names: dict[PurePath, dict[str, None]] = {}
     for file in files:
         # The pattern for a database also matches its journals.
@@ -288,7 +330,12 @@ def _advise_on_move(service: str, files: Sequence[WrittenFile], key: str, deploy
         if file.kind is FileKind.UPLOAD and file.path.suffix:
             pattern = f"*{shlex.quote(file.path.suffix)}"
         names.setdefault(file.path.parent, {})[pattern] = None
+    return names
 
+
+def _advise_on_move(service: str, files: Sequence[WrittenFile], key: str, deploy: Command) -> Remedy:
+    """Return the steps that move files out of the code."""
+    names = _group_patterns(files)
     script = " && ".join(format_move(directory, patterns) for directory, patterns in names.items())
     places = ", ".join(f"{directory / MOVE_DIRECTORY}/" for directory in names)
 

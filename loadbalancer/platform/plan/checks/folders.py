@@ -52,7 +52,7 @@ def check_same_folder(
         )
         remedies = [
             "if the program now uses another path, copy it there with `exec`",
-            *advise_on_written_data(data.unlinked, persist, disposable),
+            *advise_on_written_data(name, FolderData(unlinked=data.unlinked), persist, disposable),
         ]
         yield Finding(Kind.LEAVES_FILES, name, summary, remedies)
 
@@ -102,7 +102,7 @@ def check_new_folder(
     # The links stay in a folder after a path has left `persist`, so its version may still be writing there.
     if left := data.undeclared:
         summary = f"the running version has written data that the next version lacks: {list_paths(left)}"
-        remedies = advise_on_written_data(left, persist, disposable)
+        remedies = advise_on_written_data(name, data, persist, disposable)
         yield Finding(Kind.LEAVES_FILES, name, summary, remedies, cost="data")
 
     for text in data.diverged:
@@ -115,7 +115,8 @@ def check_new_folder(
             f"`{text}` is persistent, so the next version's own files at that path are not used; "
             f"they stay in {data.new_folder}/{REPLACED_DIRECTORY}"
         )
-        yield Finding(Kind.LEAVES_FILES, name, message)
+        remedy = "to deploy such files, keep them outside the paths in persist"
+        yield Finding(Kind.LEAVES_FILES, name, message, [remedy])
 
     for text in data.seeded:
         message = f"the uploaded `{text}` becomes the persistent data, even if this deployment fails"

@@ -23,6 +23,8 @@ from loadbalancer.platform.plan.checks.containers import DataSettings, check_con
 IMAGE = (
     "/app/app.py",
     "/app/media/sample.png",
+    "/app/static/img/logo.png",
+    "/srv/data/countries.json",
     "/data/.keep",
     "/etc/nginx/nginx.conf",
     "/var/lib/dpkg/status",
@@ -323,3 +325,38 @@ async def test_compose_file_that_has_the_volume_needs_no_edit() -> None:
 
     assert "`volumes`" not in note["message"]
     assert "use /app/data/" in note["message"]
+
+
+async def test_upload_beside_a_picture_of_the_image_must_move() -> None:
+    note = get_note(await inspect("/app/static/img/photo.jpg"))
+    assert 'volume = ["shop-data:/app/static/img/data"]' in note["message"]
+
+
+@pytest.mark.parametrize(
+    ("path", "is_hidden"), [("/app/media/7.png", True), ("/srv/data/rows.db", True), ("/data/rows.db", False)]
+)
+async def test_advice_says_if_a_volume_would_hide_files_of_the_image(path: str, is_hidden: bool) -> None:
+    message, directory = get_note(await inspect(path))["message"], PurePath(path).parent
+
+    assert f':{directory}"]' in message
+    assert (f"own files out of {directory}/" in message) is is_hidden
+
+
+@pytest.mark.parametrize(("is_plain", "commands"), [(True, ["up"]), (False, ["pause", "up", "resume"])])
+async def test_mount_that_gets_no_copy_is_filled_first(is_plain: bool, commands: list[str]) -> None:
+    data = await inspect("/data/rows.db", rules=ContainerRules(mounts=["/data"]))
+    settings = DataSettings(["blog_rows:/data"], is_compose=True, is_plain=is_plain)
+    (note,) = to_notes(check_containers("shop", [data], settings))
+
+    assert [command["name"] for command in note["commands"]] == commands
+    assert ("docker stop shop-1" in note["message"]) is is_plain
+    assert re.search(r"docker cp shop-1:/data/\. .* -v blog_rows:/to .* up --yes", note["message"])
+
+
+@pytest.mark.parametrize("settings", [{"to_seed": []}, {"is_compose": True}])
+async def test_consent_is_not_advised_while_other_files_lack_a_volume(settings) -> None:
+    data = await inspect("/data/rows.db", "/app/uploads/a", rules=ContainerRules(mounts=["/data"]))
+    (note,) = to_notes(check_containers("shop", [data], DataSettings(["rows:/data"], **settings)))
+
+    assert "shop-uploads:/app/uploads" in note["message"]
+    assert "--yes" not in note["message"]
