@@ -43,7 +43,8 @@ class DataSettings:
         autoscaled_to: The value of `max-replicas` if the step leaves the containers to autoscaling, instead
             of removing them.
         is_project: Whether `up` deploys the service, and not `apply`.
-        is_plain: Whether Compose runs the containers, so that no load balancer can pause their requests.
+        create_volumes: The command with which Compose creates the service's volumes. It is set only if no
+            load balancer runs the containers, and so none can pause their requests.
         existing_volumes: The names that a new volume must not get, because it would then start with no copy.
     """
 
@@ -54,7 +55,7 @@ class DataSettings:
     previous: Sequence[str] = ()
     autoscaled_to: int | None = None
     is_project: bool = True
-    is_plain: bool = False
+    create_volumes: str = ""
     existing_volumes: Collection[str] = ()
 
     def make_deploy_command(self, *options: str) -> Command:
@@ -246,7 +247,7 @@ def _advise_on_keeping(service: str, containers: Sequence[ContainerData], settin
     elif not files or (settings.is_compose and not added):
         remedy = _advise_on_copy(service, containers, settings, edits)
     elif settings.is_compose:
-        # Only then does the volume exist, under the name that Compose gives it.
+        # Only then is it known which name Compose gives the volume.
         steps = [_describe_compose_volumes(added), *edits]
         remedy = Remedy(
             f"to keep it, {', '.join(steps)}, and run `up`, which then says how to copy the files"
@@ -313,9 +314,10 @@ def _advise_on_copy(
 
     advice = f"nothing is copied into the new mount, so to keep the data, {' and '.join([*edits, 'run'])}"
     deploy = settings.make_deploy_command("--yes")
-    if settings.is_plain:
+    if settings.create_volumes:
         stop = shlex.join(["docker", "stop", *(container.name for container in containers)])
-        return Remedy(f"{advice} this, with the arguments that you gave to `up`", stop, *copies, deploy)
+        advice += " this, with the arguments that you gave to `up`"
+        return Remedy(advice, settings.create_volumes, stop, *copies, deploy)
 
     pause, resume = Command("pause", ["--maintenance"], service), Command("resume", service=service)
     return Remedy(advice, pause, *copies, deploy, resume)

@@ -345,7 +345,7 @@ async def test_advice_says_if_a_volume_would_hide_files_of_the_image(path: str, 
 @pytest.mark.parametrize(("is_plain", "commands"), [(True, ["up"]), (False, ["pause", "up", "resume"])])
 async def test_mount_that_gets_no_copy_is_filled_first(is_plain: bool, commands: list[str]) -> None:
     data = await inspect("/data/rows.db", rules=ContainerRules(mounts=["/data"]))
-    settings = DataSettings(["blog_rows:/data"], is_compose=True, is_plain=is_plain)
+    settings = DataSettings(["blog_rows:/data"], is_compose=True, create_volumes="create" * is_plain)
     (note,) = to_notes(check_containers("shop", [data], settings))
 
     assert [command["name"] for command in note["commands"]] == commands
