@@ -288,9 +288,7 @@ def test_the_table_of_figures_matches_the_benchmark_results() -> None:
     assert f"need {min(ratios):.0f} to {max(ratios):.0f} times our CPU time" in readme
 
     memory = dict(re.findall(r"\| varied GETs \| ([\w ]+) \|[^|]+\|[^|]+\| \d+ \| (\d+) \|", results))
-    performance = (ROOT / "docs/reference/performance.md").read_text()
-    (ours,) = re.findall(r"\| compiled, with processes \| \d+ \| (\d+) \|", performance)
-    assert f"{ours} MiB, against Caddy's {memory['Caddy']}." in readme
+    assert f"{memory['default install']} MiB, against Caddy's {memory['Caddy']}." in readme
 
 
 def test_the_median_latency_matches_the_report() -> None:
