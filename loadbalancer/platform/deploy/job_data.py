@@ -1,4 +1,4 @@
-"""Fails a deployment whose command has written a database or uploads that no replica would see. No I/O."""
+"""Fails a deployment whose command has written a database that no replica would see. No I/O."""
 
 import json
 

@@ -243,8 +243,9 @@ class KeptContainers:
         if job not in _DEPLOYMENT_JOBS:
             return data
 
-        # Such a command precedes the first request, so its other files are generated, like those of a start.
-        return replace(data, files=[file for file in data.files if file.kind is not FileKind.UNKNOWN])
+        # Such a command precedes the first request, so even its pictures are generated, as by `collectstatic`.
+        generated = (FileKind.UNKNOWN, FileKind.UPLOAD)
+        return replace(data, files=[file for file in data.files if file.kind not in generated])
 
     async def _delete_surplus(self) -> None:
         counts: Counter[str] = Counter()

@@ -44,10 +44,10 @@ async def test_each_job_keeps_its_last_ten_runs_with_data(job):
 
 
 @pytest.mark.parametrize(("job", "is_kept"), [("run", True), ("release", False), ("before", False)])
-async def test_file_of_unknown_kind_is_no_data_in_a_deployment(job, is_kept):
+@pytest.mark.parametrize(("name", "kind"), [("config.json", FileKind.UNKNOWN), ("a.svg", FileKind.UPLOAD)])
+async def test_only_a_database_is_data_in_a_deployment(job, is_kept, name, kind):
     engine = Engine()
-    settings = WrittenFile(PurePath("/app/config.json"), FileKind.UNKNOWN, None)
-    id = await engine.leave(ContainerData("", [settings]), job)
+    id = await engine.leave(ContainerData("", [WrittenFile(PurePath("/app", name), kind, None)]), job)
 
     assert (id in engine.details) is is_kept
     assert (await engine.kept.wait_for_job_data(id) is not None) is is_kept
