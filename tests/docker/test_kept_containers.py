@@ -251,6 +251,15 @@ def test_run_names_the_container_with_its_files(site):
     assert "/app/orders.json" in docker("diff", kept)
 
 
+def test_add_asks_before_it_splits_the_data(site):
+    site.write()
+    assert site.run("add", "1").error_code is ErrorCode.CONFIRMATION_REQUIRED
+    assert len(site.lb.members()) == 1
+
+    assert_succeeds(site.run("add", "1", "--yes"))
+    assert len(site.lb.members()) == 2
+
+
 def test_restart_keeps_a_file_in_a_hidden_directory(site):
     assert_succeeds(site.run("exec", "--", "sh", "-c", "mkdir ~/.shop; echo 7 > ~/.shop/orders.json"))
     assert_succeeds(site.run("restart"))
