@@ -243,7 +243,7 @@ class KeptContainers:
         if job not in _DEPLOYMENT_JOBS:
             return data
 
-        # Such a command precedes the first request, so even its pictures are generated, as by `collectstatic`.
+        # Such a command precedes the first request, so even its pictures are generated.
         generated = (FileKind.UNKNOWN, FileKind.UPLOAD)
         return replace(data, files=[file for file in data.files if file.kind not in generated])
 
