@@ -380,7 +380,6 @@ class VersionPreparation:
                     await self._run_command(request, version, config)
                 if self.cancelled.done():
                     return
-                reject_job_data(self.jobs[-1], version.spec, config)
             ending = "done"
         finally:
             self._command_state = ending
@@ -411,7 +410,10 @@ class VersionPreparation:
             job.interrupt()
             result = await job.wait()
 
-        if self.cancelled.done() or result.status is JobStatus.SUCCEEDED:
+        if self.cancelled.done():
+            return
+        if result.status is JobStatus.SUCCEEDED:
+            reject_job_data(job, version.spec, config)
             return
         if result.error is not None:
             raise result.error
