@@ -106,7 +106,7 @@ def _advise_on_reference(variable: str) -> str:
     return (
         f"nothing expands the reference in {variable}, so the program would get that text as the value; to "
         f'take the value from the environment, write env = ["{variable}"], or set it in an env-file; if you '
-        "mean the text, put it in single quotes there"
+        "mean that very text, put it into the env-file in single quotes"
     )
 
 

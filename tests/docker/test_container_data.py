@@ -299,7 +299,7 @@ def test_restart_returns_to_a_container_that_saves_only_when_it_stops(notes: Not
 
     result = notes.run("restart")
     assert_succeeds(result)
-    assert "serves again" in result.stderr
+    assert "earlier container" in result.stderr
     assert notes.add() == ["saved"]
     eventually(lambda: list_containers(f"{notes.name}.{notes.name}", ID_FORMAT) == first, "only it runs")
 
