@@ -33,8 +33,8 @@ _JOINED_LINES_PROBLEM = (
 )
 
 _COMMENT_PROBLEM = (
-    "passes a word with # to its program, because an earlier release has stored it without a shell; after "
-    "`up`, `apply` or an edit, that word starts a comment, so put it in single quotes if it is an argument"
+    "passes a word with # to its program, because an earlier release has stored it without a shell, which "
+    "would drop the rest of the line; put that word in single quotes, or remove the comment"
 )
 
 _CONTINUED_LINE_PROBLEM = (
@@ -101,6 +101,15 @@ def keep_stored_commands(options: Options, stored: Options) -> Options:
             if new.get(path) in {add_shell(command, may_be_arguments=value) for value in (False, True)}:
                 changes[path] = command
     return _replace(options, changes)
+
+
+def check_new_comments(options: Options, stored: Options) -> Iterator[tuple[str, str]]:
+    """Like `check_commands`, for each unedited command whose new shell would take arguments for a comment."""
+    new = dict(_iter_commands(options))
+    for path, command in _iter_commands(keep_stored_commands(options, stored)):
+        # In a script, a comment is what the user has meant.
+        if command != new[path] and has_comment(command) and not has_several_lines(join_lines(command)):
+            yield _format_key(path), _COMMENT_PROBLEM
 
 
 def _add_shell(settings: Settings, path: _Path, command: str) -> str:

@@ -56,7 +56,7 @@ def check_running_service(
         return None
 
     is_project = bool(controller.project)
-    remedy = advise_on_fix(file, "deployments are refused until you fix that", is_project=is_project)
+    remedy = advise_on_fix(file, "deployments are refused meanwhile; fix that", is_project=is_project)
     if is_from_rollback:
         command = Command("up") if is_project else Command("apply", ["--force", file])
         remedy = Remedy("deployments are refused until you undo the rollback with", command)

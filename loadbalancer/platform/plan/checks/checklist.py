@@ -48,6 +48,7 @@ _AFTER_START = _ALL - {Trigger.START}
 
 CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_once(open_services.check_plan), _ALL),
+    (_each_edit(options.refuse_new_comments), _SENT_FILE),
     # What an edit does to declared data
     (_each_edit(volumes.check_sharing), _FILE),
     (_each_edit(volumes.check_seeding), _ALL),
@@ -95,6 +96,7 @@ def check_plan(plan: ChangePlan, facts: Facts) -> Generator[None, None, ChangePl
 
     Raises:
         ConflictError: A service would take a volume or data that it must not have, or be left open.
+        BadRequestError: A stored command would lose arguments.
     """
     plan = replace(plan, facts=facts)
     findings: list[Finding] = []

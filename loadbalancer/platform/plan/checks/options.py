@@ -1,13 +1,16 @@
 """Finds the settings that will not have the effect that they seem to have. No I/O."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import Finding, Kind
+from loadbalancer.config.commands import check_new_comments
 from loadbalancer.config.notices import to_finding
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.sticky_cookies import check_shared_cookies
 from loadbalancer.config.values.path_patterns import list_private_entries, to_exact_entry
 from loadbalancer.config.values.types import parse_weights
+from loadbalancer.errors import BadRequestError
 from loadbalancer.platform.plan.change import ChangePlan, Edit, Removal
 
 
@@ -58,6 +61,14 @@ def check_weights(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
             f"the replicas are {', '.join(hostnames)}"
         )
         yield Finding(Kind.NOTICE, edit.name, text)
+
+
+def refuse_new_comments(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
+    """Raise `BadRequestError` if a stored command would lose arguments, although nobody has edited it."""
+    found = check_new_comments(edit.entry.options, edit.previous.options) if edit.previous else ()
+    if lines := [f"{key} in [service.{edit.name}]: {problem}" for key, problem in found]:
+        raise BadRequestError("\n".join(lines), code=ErrorCode.INVALID_OPTION)
+    return ()
 
 
 def check_postponed_commands(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:

@@ -99,7 +99,6 @@ async def get_status(world):
         (CRON, "cron.copy.command in [service.shop]: has several lines"),
         (CRON.replace("\\n", " \\\\\\n"), "cron.copy.command in [service.shop]: is continued"),
         (r'command = "serve \\\r\n--safe"', "command in [service.shop]: is continued"),
-        ('command = "serve --channel #alerts --safe"', "command in [service.shop]: passes a word with #"),
         (r'entrypoint = "init \\\n  --"', "entrypoint in [service.shop]: is continued"),
         (r'process.mail.command = "mail\nwait"', "process.mail.command in [service.shop]: has several"),
         (
@@ -134,6 +133,30 @@ async def test_stored_lines_that_run_rightly_are_accepted(world, monkeypatch, co
     await world.settle()
 
     assert (await world.admin_request("POST", "/lb/services/shop/deploy", {}))[0] < 400
+
+
+@pytest.mark.parametrize("fixed", ["serve --channel '#alerts' --safe", "serve # a new comment"])
+async def test_stored_word_with_a_hash_becomes_no_comment_unasked(world, monkeypatch, fixed):
+    command = "serve --channel #alerts --safe"
+    await start_earlier_release(world, monkeypatch, service_table("shop", command=command))
+    await world.restart("stop")
+    await world.settle()
+    assert "command in [service.shop]: passes a word with #" in await get_status(world)
+
+    assert "single quotes" in await send(world, "apply", command)
+    assert get_version(world).spec.command == command
+
+    for _ in range(2):
+        assert not await send(world, "apply", fixed)
+    assert "earlier release" not in await get_status(world)
+
+
+async def test_stored_script_may_have_a_comment(world, monkeypatch):
+    script = "migrate # first\nserve"
+    await start_earlier_release(world, monkeypatch, service_table("shop", command=script))
+    await world.restart("stop")
+    await world.settle()
+    assert not await send(world, "apply", script)
 
 
 async def test_apply_gives_a_stored_command_its_shell_for_good(world, monkeypatch):
