@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import tempfile
+import urllib.error
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
@@ -110,6 +111,9 @@ def test_prometheus_scrapes_and_evaluates_rules(server: LoadBalancer, tmp_path: 
     def scraped() -> bool:
         try:
             return bool(ask("query", query="lb_replicas_wanted")["result"])
+        except urllib.error.HTTPError as starting:
+            starting.close()
+            return False
         except OSError:
             assert process.poll() is None, (tmp_path / "log").read_text()
             return False
