@@ -1,6 +1,7 @@
 """Advice to operators that the server and the command line word alike. No I/O."""
 
-from collections.abc import Iterable, Sequence
+import json
+from collections.abc import Collection, Iterable, Sequence
 
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.problems import Remedy
@@ -99,3 +100,13 @@ def advise_on_drift(
         problem = "the files in the folder have changed, and the service still runs the earlier copy"
         sentences.append(Message(f"{problem}; to deploy them, run: `", command, "`"))
     return sentences
+
+
+def advise_on_discarding(
+    present: Collection[str], added: Iterable[str], *, is_compose: bool = False
+) -> Remedy:
+    """Return the line that extends `disposable` by the `added` entries."""
+    value = json.dumps([*present, *dict.fromkeys(added)], ensure_ascii=False)
+    if is_compose:
+        return Remedy("if it may be lost, add this to x-loadbalancer", f"disposable: {value}")
+    return Remedy("if it may be lost, set", f"disposable = {value}")

@@ -1,9 +1,8 @@
 """Fails a deployment whose command has written a database that no replica would see. No I/O."""
 
-import json
-
+from loadbalancer.api.advice import advise_on_discarding
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.api.problems import Problem
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.jobs.runner import Job
@@ -27,10 +26,7 @@ def reject_job_data(job: Job, spec: ServiceSpec, config: EffectiveConfig) -> Non
     if not all(file.directory for file in data.files):
         keeping = f"to keep it, use a directory without code, and mount a named volume there with {key}"
 
-    value = json.dumps([*config.data.disposable, *paths], ensure_ascii=False)
-    discarding = Remedy("if it may be lost, set", f"disposable = {value}")
-    if is_compose:
-        discarding = Remedy("if it may be lost, add this to x-loadbalancer", f"disposable: {value}")
+    discarding = advise_on_discarding(config.data.disposable, paths, is_compose=is_compose)
 
     summary = (
         f"the {job.request.kind} command has written data outside its volumes, which no replica would see: "

@@ -1,9 +1,10 @@
 """Formats the lists of paths and the remedies that the notes about data share. No I/O."""
 
 import json
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from pathlib import PurePath, PurePosixPath
 
+from loadbalancer.api.advice import advise_on_discarding
 from loadbalancer.api.commands import Command
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Remedy
@@ -51,7 +52,7 @@ def advise_on_written_data(
 
     covered = set(parse_paths(added))
     kept = [text for text in persist if not is_covered(PersistentPath.parse(text).path, covered)]
-    line = f"persist = {_format_list([*kept, *dict.fromkeys(added)])}"
+    line = f"persist = {json.dumps([*kept, *dict.fromkeys(added)], ensure_ascii=False)}"
 
     keeping = Remedy("to keep it, set", line)
     if suffixes:
@@ -76,16 +77,6 @@ def warn_of_own_files(remedy: Remedy, directories: Sequence[str]) -> Remedy:
         f"could change or add one there. {remedy.advice[0].upper()}{remedy.advice[1:]}",
         *remedy.steps,
     )
-
-
-def advise_on_discarding(
-    present: Collection[str], added: Iterable[str], *, is_compose: bool = False
-) -> Remedy:
-    """Return the line that extends `disposable` by the `added` entries."""
-    value = _format_list([*present, *dict.fromkeys(added)])
-    if is_compose:
-        return Remedy("if it may be lost, add this to x-loadbalancer", f"disposable: {value}")
-    return Remedy("if it may be lost, set", f"disposable = {value}")
 
 
 def is_given_up(path: PurePath, disposable: Collection[str]) -> bool:
@@ -138,7 +129,3 @@ def list_paths(paths: Sequence[str]) -> str:
     if len(paths) > MAX_LISTED_PATHS:
         return f"{listed} and {len(paths) - MAX_LISTED_PATHS} more"
     return listed
-
-
-def _format_list(entries: Sequence[str]) -> str:
-    return json.dumps(entries, ensure_ascii=False)

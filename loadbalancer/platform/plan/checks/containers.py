@@ -9,6 +9,7 @@ from itertools import chain, count
 from pathlib import PurePath
 from typing import NamedTuple
 
+from loadbalancer.api.advice import advise_on_discarding
 from loadbalancer.api.commands import Command
 from loadbalancer.api.consent import Cost
 from loadbalancer.api.defaults import DEFAULT_SERVICE
@@ -21,7 +22,6 @@ from loadbalancer.config.values.mounts import list_data_mounts, parse_mount
 from loadbalancer.fleet.model.container_data import MOVE_DIRECTORY, ContainerData, NewVolume, WrittenFile
 from loadbalancer.platform.plan.checks.advice import (
     MAX_LISTED_PATHS,
-    advise_on_discarding,
     list_paths,
     warn_of_own_files,
 )

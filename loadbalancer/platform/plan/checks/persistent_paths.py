@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from loadbalancer.api.advice import advise_on_discarding
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.config.service_spec import ServiceSpec
@@ -14,7 +15,7 @@ from loadbalancer.config.values.data_paths import (
 )
 from loadbalancer.platform.deploy.version_folder import needs_rebuild
 from loadbalancer.platform.plan.change import ChangePlan, Edit, Removal
-from loadbalancer.platform.plan.checks.advice import advise_on_discarding, is_given_up, list_paths
+from loadbalancer.platform.plan.checks.advice import is_given_up, list_paths
 from loadbalancer.platform.plan.checks.folders import check_new_folder, check_same_folder
 from loadbalancer.platform.plan.facts import ServiceData
 from loadbalancer.platform.state.service_list import ServiceEntry
