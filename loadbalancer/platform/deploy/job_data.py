@@ -6,9 +6,8 @@ from loadbalancer.api.problems import Problem
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.jobs.runner import Job
+from loadbalancer.platform.plan.checks.advice import list_paths
 from loadbalancer.platform.state.effective_config import EffectiveConfig
-
-MAX_NAMED_PATHS = 10
 
 
 def reject_job_data(job: Job, spec: ServiceSpec, config: EffectiveConfig) -> None:
@@ -17,8 +16,7 @@ def reject_job_data(job: Job, spec: ServiceSpec, config: EffectiveConfig) -> Non
     if data is None or not data.files:
         return
 
-    places = {f"{file.directory}/" if file.directory else str(file.path) for file in data.files}
-    paths = sorted(places)[:MAX_NAMED_PATHS]
+    paths = sorted({f"{file.directory}/" if file.directory else str(file.path) for file in data.files})
     is_compose = spec.container_template is not None
 
     key = "`volumes`" if is_compose else "`volume`"
@@ -30,6 +28,6 @@ def reject_job_data(job: Job, spec: ServiceSpec, config: EffectiveConfig) -> Non
 
     summary = (
         f"the {job.request.kind} command has written data outside its volumes, which no replica would see: "
-        f"{', '.join(paths)} in the container {data.name}"
+        f"{list_paths(paths)} in the container {data.name}"
     )
     raise BackendError(Problem(summary, keeping, discarding), code=ErrorCode.PRE_DEPLOY_FAILED)
