@@ -4,19 +4,12 @@ An item is a kind of cost for one service, as in `shop:data`. It names no file, 
 question and the answer does not void the answer. In a request, a kind alone stands for every service.
 """
 
-from collections.abc import Iterable
 from typing import Literal, get_args
 
 Cost = Literal["data", "web_process", "access"]
 COSTS: tuple[Cost, ...] = get_args(Cost)
 
 FULL_CONSENT = ",".join(COSTS)
-
-_CONSEQUENCES: dict[Cost, str] = {
-    "data": "take data off the site",
-    "web_process": "remove the web process",
-    "access": "open something that is protected",
-}
 
 
 def format_item(service: str | None, cost: Cost) -> str:
@@ -34,9 +27,3 @@ def allows_exposure(consent: str) -> bool:
     No plan can foresee that, so consent for a single service does not cover it.
     """
     return "access" in consent.split(",")
-
-
-def describe_costs(costs: Iterable[Cost]) -> str:
-    """Return the words that follow "this would"."""
-    found = set(costs)
-    return " and ".join(_CONSEQUENCES[cost] for cost in COSTS if cost in found)

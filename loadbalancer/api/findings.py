@@ -23,6 +23,8 @@ class Kind(Enum):
     """Files outside the declared data stay behind with their folder or container."""
     DELETES_FILES = auto()
     """Data outside the volumes leaves the site with its container, and may be deleted with it."""
+    SPLITS_DATA = auto()
+    """A further replica would lack the data that the only one has outside its volumes."""
     SHARES_DATA = auto()
     SEEDS_DATA = auto()
 
@@ -38,6 +40,7 @@ _CODES: dict[Kind, NoteCode] = {
     Kind.DETACHES_DATA: "detaches_data",
     Kind.LEAVES_FILES: "leaves_files",
     Kind.DELETES_FILES: "deletes_files",
+    Kind.SPLITS_DATA: "splits_data",
     Kind.SHARES_DATA: "shares_data",
     Kind.SEEDS_DATA: "seeds_data",
     Kind.NO_VERSION: "no_version",

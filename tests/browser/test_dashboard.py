@@ -78,6 +78,7 @@ async def test_rejected_change_shows_error_and_cancel_sends_nothing(
     await open_dashboard(page, lb)
     await action_button(page, "add").click()
     await page.get_by_label("Hostnames").fill("Server-1")
+    await expect(page.locator("dialog[open] button[type=submit]")).to_be_enabled()
     await page.keyboard.press("Enter")
     await expect(page.locator(".refusal")).to_contain_text("Server-1")
     assert all("400" in complaint for complaint in complaints)

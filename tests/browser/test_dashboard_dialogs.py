@@ -176,12 +176,13 @@ async def test_outcome_appears_after_the_dialog_was_closed(page, lb, complaints)
     held = await hold_changes(page)
     await action_button(page, "add").click()
     await page.get_by_label("Hostnames").fill("my server")
+    await expect(page.locator("dialog[open] button[type=submit]")).to_be_enabled()
     await page.keyboard.press("Enter")
 
     route = await held.get()
     await expect(page.get_by_label("Hostnames")).not_to_be_editable()
 
-    # Without a plan, the dialog cannot know whether the service takes another replica.
+    # An addition that costs nothing has nothing to announce.
     await expect(page.locator("dialog[open] p:not(:empty)")).to_have_count(0)
     await page.keyboard.press("Escape")
     await expect(page.locator("#outcomes .doing")).to_be_in_viewport(ratio=1)

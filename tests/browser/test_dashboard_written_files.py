@@ -155,3 +155,20 @@ async def test_data_that_is_new_since_the_plan_brings_the_dialog_back(page, flee
     await expect_success(page, "Server-3")
     assert ["409" in complaint for complaint in complaints] == [True]
     complaints.clear()
+
+
+async def test_add_asks_before_it_splits_the_data_of_a_single_replica(page, chromium, tmp_path):
+    skip_without_engine()
+    config = tmp_path / "lb.toml"
+    config.write_text(CONFIG)
+
+    with new_fleet() as fleet, LoadBalancer("--config", str(config), "--fleet", fleet, replicas=1) as lb:
+        write_file(fleet, "Server-1", "/data/orders.db")
+        await open_dashboard(page, lb)
+        await action_button(page, "add").click()
+
+        dialog = page.get_by_role("dialog")
+        await expect(dialog.get_by_role("alert")).to_contain_text("orders.db")
+        await dialog.get_by_role("button", name="Add 1 and split the site's data").click()
+        await expect_success(page, "now has 2")
+        await page.goto("about:blank")

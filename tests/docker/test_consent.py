@@ -5,7 +5,7 @@ import tomllib
 
 import pytest
 
-from loadbalancer.api.consent import describe_costs
+from loadbalancer.api.plan import describe_costs
 from tests.support.consent import ALLOW, CASES, ONE
 from tests.support.docker.user_project import DOCKERFILE
 from tests.support.harness import request
@@ -43,7 +43,7 @@ def test_a_compose_project_needs_consent(project, name):
     before = observe()
     command = "up" if write_project(project, case.after) else "down"
     refusal = project.loadbalancer(command, status=1)
-    assert f"this would {describe_costs([case.cost])}" in refusal
+    assert f"this would {describe_costs([{'code': 'notice', 'cost': case.cost}])}" in refusal
     assert refusal.count("needs confirmation") == 1
     assert observe() == before
 

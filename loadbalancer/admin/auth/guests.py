@@ -46,6 +46,7 @@ _SAMPLE_ROUTES = {
     "/lb/pause": ("POST",),
     "/lb/processes/<name>/scale": ("POST",),
     "/lb/replicas/<hostname>/restart": ("POST",),
+    "/lb/replicas/add": ("POST",),
     "/lb/replicas/remove": ("POST",),
     "/lb/resume": ("POST",),
     # The playground

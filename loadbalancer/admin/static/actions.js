@@ -37,8 +37,9 @@ const ACTIONS = {
     confirm: (values) => `Add ${toMembershipRequest(values).n || ""}`.trim(),
     fields: [amount, names("Optional, separated by commas. The rest get generated names.")],
     progress: (values) => `Adding ${count(toMembershipRequest(values).n, "replica")}`,
-    plan: null,
-    request: (values) => ["POST", "/lb/replicas", toMembershipRequest(values)],
+    // Only the first further replica can split data, so typing does not repeat the inspection.
+    plan: () => ["POST", "/lb/replicas/add", { n: 1 }],
+    request: (values) => ["POST", "/lb/replicas/add", toMembershipRequest(values)],
     done: (members) => `done. The service now has ${members.N} (${members.replicas.join(", ")}).`,
   }),
   remove: (hostname) => ({

@@ -5,9 +5,9 @@ from typing import TypeVar
 
 import click
 
-from loadbalancer.api.consent import COSTS, FULL_CONSENT, Cost, describe_costs, format_item
+from loadbalancer.api.consent import COSTS, FULL_CONSENT, Cost, format_item
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.plan import PlanNote
+from loadbalancer.api.plan import PlanNote, describe_costs
 from loadbalancer.api.problems import Problem
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import plan_notes
@@ -87,8 +87,8 @@ class Consent:
         Raises:
             CommandError: The user has declined, or there is no terminal.
         """
-        costs = {format_item(note["service"], note["cost"]): note["cost"] for note in notes if "cost" in note}
-        new = {cost for item, cost in costs.items() if item not in self._accepted}
+        costs = [(format_item(note["service"], note["cost"]), note) for note in notes if "cost" in note]
+        new = [note for item, note in costs if item not in self._accepted]
         if self._yes or not new:
             return False
 
@@ -99,5 +99,5 @@ class Consent:
                 code=ErrorCode.CONFIRMATION_REQUIRED,
             )
 
-        self._accepted |= costs
+        self._accepted |= {item: note["cost"] for item, note in costs}
         return True

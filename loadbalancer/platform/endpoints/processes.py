@@ -1,4 +1,4 @@
-"""The endpoints that list and scale the process types of a service, and restart or remove their replicas.
+"""The endpoints that list and scale the process types of a service, and change their replicas.
 
 Each change is checked in its turn, because an earlier command may add or remove the replicas in question.
 """
@@ -18,7 +18,7 @@ from loadbalancer.admin.common.service_context import (
     current_pool,
 )
 from loadbalancer.admin.common.validation import code_for, format_validation_error
-from loadbalancer.admin.endpoints.replicas import TOO_MANY_TO_REMOVE_MESSAGE
+from loadbalancer.admin.endpoints.replicas import TOO_MANY_TO_ADD_MESSAGE, TOO_MANY_TO_REMOVE_MESSAGE
 from loadbalancer.api.findings import Finding, list_costs, to_notes
 from loadbalancer.api.replicas import MemberList, ProcessList
 from loadbalancer.config.service_spec import WEB
@@ -177,8 +177,8 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
             ):
                 result["is_finishing_job"] = True
             if any(
-                one.is_reused and one.identity.hostname == hostname
-                for one in pool.replica_set.list_instances()
+                instance.is_reused and instance.identity.hostname == hostname
+                for instance in pool.replica_set.list_instances()
             ):
                 result["is_reused"] = True
             return success_response(result)
@@ -187,6 +187,27 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
         return await plan_and_run(
             Trigger.RESTART, command, lambda: ReplicaChange([hostname]), restart, RestartQuery
         )
+
+    @app.post("/lb/replicas/add")
+    @document_querystring(PlanQuery)
+    @document_request(AddRemoveReplicasRequest)
+    @document_response(MembersResponse)
+    @document_errors(403, 409)
+    async def add_with_consent() -> Response:
+        """Add replicas. Unlike `/add`, it needs consent if they would lack the site's data."""
+        change = parse_membership_request(await request.body, "", too_many_names=TOO_MANY_TO_ADD_MESSAGE)
+
+        def describe() -> ReplicaChange:
+            return ReplicaChange([], {WEB: len(_list_hostnames(WEB)) + change.n})
+
+        async def add(_findings: Sequence[Finding]) -> Response:
+            members = await current_pool().add(change.n, change.hostnames)
+            return success_response(MemberList(N=len(members), replicas=members))
+
+        command = PoolCommand(
+            f"add {change.n}", CommandKind.START, hostnames=change.hostnames, additions=change.n
+        )
+        return await plan_and_run(Trigger.SCALE, command, describe, add)
 
     @app.post("/lb/replicas/remove")
     @document_querystring(PlanQuery)

@@ -44,7 +44,7 @@ ROUTES = {
         GET /lb/deploy | GET /lb/events | GET /lb/logs | GET /lb/openapi.json
         GET /lb/processes | GET /lb/scaling | GET /lb/services | GET /lb/status | GET /lb/usage
         GET /lb/versions | POST /lb/pause | POST /lb/resume | POST /lb/processes/<name>/scale
-        POST /lb/replicas/<hostname>/restart | POST /lb/replicas/remove
+        POST /lb/replicas/<hostname>/restart | POST /lb/replicas/add | POST /lb/replicas/remove
         GET /lb/playground | POST /lb/playground | DELETE /lb/playground | GET /lb/playground/status
         POST /lb/playground/experiment | DELETE /lb/playground/experiment | POST /lb/playground/faults
     """,

@@ -6,10 +6,10 @@ from typing import Annotated
 from pydantic import Field
 
 from loadbalancer.api.commands import Command
-from loadbalancer.api.consent import COSTS, accepts, describe_costs, format_item
+from loadbalancer.api.consent import COSTS, accepts, format_item
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.findings import Finding
-from loadbalancer.api.plan import format_note
+from loadbalancer.api.findings import Finding, to_notes
+from loadbalancer.api.plan import describe_costs, format_note
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.state.config_file import NO_FILE
@@ -36,10 +36,11 @@ def require_consent(findings: Iterable[Finding], consent: str) -> None:
     if not missing:
         return
 
-    reasons = "; ".join(format_note(finding.to_note()) for finding, _ in missing)
+    notes = to_notes(finding for finding, _ in missing)
+    reasons = "; ".join(map(format_note, notes))
     items = ",".join(dict.fromkeys(format_item(finding.service, cost) for finding, cost in missing))
     problem = Problem(
-        f"this would {describe_costs(cost for _, cost in missing)}, so nothing changed: {reasons}",
+        f"this would {describe_costs(notes)}, so nothing changed: {reasons}",
         f"to continue anyway, add {items} to the parameter `consent`",
     )
     raise ConflictError(problem, code=ErrorCode.CONFIRMATION_REQUIRED)

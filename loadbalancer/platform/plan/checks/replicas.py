@@ -24,7 +24,7 @@ def check_written_files(plan: ChangePlan) -> Iterator[Finding]:
         readable = [replace(container, problem="") for container in inspected.containers]
         findings = check_containers(inspected.service, readable, inspected.settings, _SPLIT)
         for finding in _adapt_findings(plan, inspected, findings):
-            yield replace(finding, kind=Kind.LEAVES_FILES)
+            yield replace(finding, kind=Kind.SPLITS_DATA)
 
 
 def _adapt_findings(

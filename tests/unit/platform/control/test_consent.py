@@ -239,6 +239,7 @@ async def test_a_command_without_a_cost_needs_only_a_valid_query(world, way):
         ("POST", "replicas/remove", {"hostnames": ["shop-2"]}),
         ("DELETE", "rm", {"hostnames": ["shop-1"]}),
         ("POST", "add", {"n": 1}),
+        ("POST", "replicas/add", {"n": 1}),
     ],
 )
 async def test_other_replicas_and_rm_need_no_consent(world, files, command):
@@ -247,15 +248,17 @@ async def test_other_replicas_and_rm_need_no_consent(world, files, command):
     assert (await send(world, command))[0] == 200
 
 
-async def test_scale_asks_before_it_splits_the_data_of_a_single_replica(world, files):
-    scale = ("POST", "processes/web/scale", {"replicas": 2})
+@pytest.mark.parametrize(
+    "scale", [("POST", "processes/web/scale", {"replicas": 2}), ("POST", "replicas/add", {"n": 1})]
+)
+async def test_scale_asks_before_it_splits_the_data_of_a_single_replica(world, files, scale):
     await world.start(ONE + WORKER)
     files["shop-1"] = [UPLOAD]
 
-    assert [note["code"] for note in (await fetch_plan(world, scale))["notes"]] == ["leaves_files"]
+    assert [note["code"] for note in (await fetch_plan(world, scale))["notes"]] == ["splits_data"]
     status, message = await send(world, scale)
     assert (status, world.last_error_code) == (409, ErrorCode.CONFIRMATION_REQUIRED)
-    assert_mentions(message, "/data/", "volume", "disposable")
+    assert_mentions(message, "would split the site's data", "/data/", "volume", "disposable")
 
     for process, count in (("web", 1), ("mail", 2)):
         assert (await send(world, ("POST", f"processes/{process}/scale", {"replicas": count})))[0] == 200
