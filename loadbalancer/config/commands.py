@@ -10,7 +10,7 @@ from pydantic import BaseModel
 from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import GLOBAL_OPTIONS, Settings
-from loadbalancer.config.values.shell import add_shell, needs_shell
+from loadbalancer.config.values.shell import add_shell, has_shell_comment, needs_shell
 from loadbalancer.config.values.shell_syntax import (
     has_comment,
     has_continued_line,
@@ -104,11 +104,10 @@ def keep_stored_commands(options: Options, stored: Options) -> Options:
 
 
 def check_new_comments(options: Options, stored: Options) -> Iterator[tuple[str, str]]:
-    """Like `check_commands`, for each unedited command whose new shell would take arguments for a comment."""
+    """Like `check_commands`, for each stored command whose new shell would take arguments for a comment."""
     new = dict(_iter_commands(options))
-    for path, command in _iter_commands(keep_stored_commands(options, stored)):
-        # In a script, a comment is what the user has meant.
-        if command != new[path] and has_comment(command) and not has_several_lines(join_lines(command)):
+    for path, command in _iter_commands(stored):
+        if has_comment(command) and has_shell_comment(new.get(path, "")):
             yield _format_key(path), _COMMENT_PROBLEM
 
 

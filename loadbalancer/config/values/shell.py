@@ -139,6 +139,15 @@ def has_implied_shell(command: str) -> bool:
     return command.startswith(_SHELL_FOR_WORDS)
 
 
+def has_shell_comment(command: str) -> bool:
+    """Return whether the shell that `add_shell` has added would drop the end of a single line."""
+    if not command.startswith((_SHELL_FOR_LINE, _SHELL_FOR_WORDS)):
+        return False
+
+    script = shlex.split(command)[-1]
+    return has_comment(script) and not has_several_lines(script)
+
+
 def has_unclosed_quote(command: str) -> bool:
     return any(lexeme in ("'", '"') for word in list_words(command) for lexeme in split_lexemes(word))
 

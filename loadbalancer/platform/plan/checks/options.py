@@ -64,7 +64,7 @@ def check_weights(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
 
 
 def refuse_new_comments(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
-    """Raise `BadRequestError` if a stored command would lose arguments, although nobody has edited it."""
+    """Raise `BadRequestError` if a stored command would lose arguments with its new shell."""
     found = check_new_comments(edit.entry.options, edit.previous.options) if edit.previous else ()
     if lines := [f"{key} in [service.{edit.name}]: {problem}" for key, problem in found]:
         raise BadRequestError("\n".join(lines), code=ErrorCode.INVALID_OPTION)

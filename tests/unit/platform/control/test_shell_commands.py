@@ -135,18 +135,18 @@ async def test_stored_lines_that_run_rightly_are_accepted(world, monkeypatch, co
     assert (await world.admin_request("POST", "/lb/services/shop/deploy", {}))[0] < 400
 
 
-@pytest.mark.parametrize("fixed", ["serve --channel '#alerts' --safe", "serve # a new comment"])
-async def test_stored_word_with_a_hash_becomes_no_comment_unasked(world, monkeypatch, fixed):
+@pytest.mark.parametrize("edit", ["", " --quiet", " && true"])
+async def test_stored_word_with_a_hash_becomes_no_comment_unasked(world, monkeypatch, edit):
     command = "serve --channel #alerts --safe"
     await start_earlier_release(world, monkeypatch, service_table("shop", command=command))
     await world.restart("stop")
     await world.settle()
     assert "command in [service.shop]: passes a word with #" in await get_status(world)
 
-    assert "single quotes" in await send(world, "apply", command)
+    assert "single quotes" in await send(world, "apply", command + edit)
     assert get_version(world).spec.command == command
 
-    for _ in range(2):
+    for fixed in (f"serve --channel '#alerts' --safe{edit}", "serve # a new comment"):
         assert not await send(world, "apply", fixed)
     assert "earlier release" not in await get_status(world)
 
