@@ -8,10 +8,13 @@ import click
 import pytest
 
 from loadbalancer.api.commands import Command, Message
+from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.cli.client.response import AdminResponse, extract_message
 from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.follow.status_render import list_summary_lines
 from loadbalancer.cli.output.hints import CommandTarget, complete_commands, set_target
+from tests.support.cli.responses import make_problem, make_status, make_summary
 
 STAGING = CommandTarget(destination="test", has_project=True)
 
@@ -73,6 +76,27 @@ def test_command_for_another_project_gets_no_destination() -> None:
     set_target(CommandTarget(project_url="ssh://a@b", destination="test", has_project=True))
 
     assert complete_commands(message, message.commands, ["web"]) == f"{message} --url ssh://a@b"
+
+
+@pytest.mark.parametrize(
+    ("target", "services", "project", "options"),
+    [
+        (CommandTarget(url="ssh://a@b"), ["web-test"], "shop.test", " --destination test --url ssh://a@b"),
+        (CommandTarget(), ["web-test"], "test", ""),
+        (CommandTarget(), ["web"], "shop.test", ""),
+        (CommandTarget(), ["hooks", "web-test"], "hooks", ""),
+        (STAGING, ["hooks", "web-test"], "hooks", ""),
+        (STAGING, ["web-test"], "renamed", " --destination test"),
+    ],
+)
+def test_up_in_the_status_deploys_the_service_that_has_the_problem(target, services, project, options):
+    problem = Problem("it is open", Remedy("fix that, then run", Command("up")))
+    status = make_status(services[0], project=project)
+    status["services"] += [make_summary(name, project="shop.test") for name in services[1:]]
+    status["problems"] = [make_problem("", "", problem=problem.as_dict(), services=services)]
+    set_target(target)
+
+    assert list_summary_lines(status)[-1].endswith(f"loadbalancer up{options}")
 
 
 @pytest.mark.parametrize("header", [None, "[{", "[1]"])

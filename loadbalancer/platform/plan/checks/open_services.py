@@ -100,9 +100,8 @@ def describe_leaks(leaks: Iterable[Opening]) -> Problem:
 def describe_stored_leaks(leaks: Sequence[Opening], file: str = UNKNOWN_FILE) -> Problem:
     """Like `describe_leaks`, for one running service. `file` is the result of `find_config_file`."""
     is_project = bool(leaks[0].open.entry.project)
-    remedy = advise_on_fix(
-        file, f"deployments of {leaks[0].open.entry.name} are refused until you do so", is_project=is_project
-    )
+    advice = f"deployments of {leaks[0].open.entry.name} are refused meanwhile; make that edit"
+    remedy = advise_on_fix(file, advice, is_project=is_project)
     return Problem(describe_leaks(leaks), remedy)
 
 

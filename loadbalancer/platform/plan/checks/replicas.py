@@ -11,7 +11,7 @@ from loadbalancer.platform.plan.change import ChangePlan, Edit
 from loadbalancer.platform.plan.checks.containers import InspectedContainers, check_containers
 from loadbalancer.platform.plan.facts import Switch
 
-_DEPLOY_FIRST = "this command reads no configuration file, so deploy such an edit first"
+_DEPLOY_FIRST = "deploy such an edit first, because this change reads no configuration file"
 _SPLIT = "that the visitors of another replica would not see"
 
 
