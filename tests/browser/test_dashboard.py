@@ -102,17 +102,14 @@ async def test_retries_lost_response_idempotently(
     statuses: list[int] = []
 
     async def lose_the_first_answer(route: Route) -> None:
-        if route.request.method == "GET":  # The page asks for its rows at any time.
-            await route.fallback()
-            return
         statuses.append((await route.fetch()).status)
         await (route.abort() if len(statuses) == 1 else route.continue_())
 
     await open_dashboard(page, lb)
-    await page.route("**/replicas", lose_the_first_answer)
+    await page.route("**/add?consent=", lose_the_first_answer)
     await run_action(page, "add", n="1", hostnames="blue")
     await expect_success(page, 4, "Server-1, Server-2, Server-3, blue")
-    await page.unroute("**/replicas")
+    await page.unroute("**/add?consent=")
     assert statuses == [200, 200]
     assert len(complaints) == 1
     complaints.clear()
