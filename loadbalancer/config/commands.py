@@ -33,8 +33,8 @@ _JOINED_LINES_PROBLEM = (
 )
 
 _COMMENT_PROBLEM = (
-    "passes a word with # to its program, because an earlier release has stored it without a shell, which "
-    "would drop the rest of the line; put that word in single quotes, or remove the comment"
+    "passes a word with # to its program, as in the earlier release that has stored it, but would now get a "
+    "shell, in which that word starts a comment; put the word in single quotes, or remove the comment"
 )
 
 _CONTINUED_LINE_PROBLEM = (
