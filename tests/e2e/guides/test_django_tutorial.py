@@ -42,7 +42,11 @@ def test_django_tutorial_without_docker(tmp_path: Path) -> None:
 
         shop.run(create_database.replace("shop", name).replace("sudo -u postgres psql", psql))
         stack.callback(shop.run, f"{psql} -c 'DROP DATABASE {name} WITH (FORCE)' -c 'DROP USER {name}'")
-        script = find_block("echo DATABASE_URL").replace("shop", name).replace(":6379", f":{redis_port}")
+        script = (
+            find_block(r"printf '\n%s\n' DATABASE_URL")
+            .replace("shop", name)
+            .replace(":6379", f":{redis_port}")
+        )
         shop.run(script.replace("127.0.0.1:5432", urlsplit(DATABASE_URL).netloc.rpartition("@")[2]))
         start(f"redis-server --bind 127.0.0.1 --port {redis_port}")
         start(f"loadbalancer serve --empty --port {shop.port}")
