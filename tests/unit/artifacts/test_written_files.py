@@ -49,7 +49,7 @@ async def test_generated_files_and_logs_are_not_named(tmp_path: Path) -> None:
 
 async def test_file_from_the_start_is_data_only_once_its_contents_change(tmp_path: Path) -> None:
     folders = VersionFolders(tmp_path)
-    running = await folders.serve({"config.json": "{}", "orders.json": "[]", "rows.db": ""})
+    running = await folders.serve({"config.json": "{}", "orders.json": "[]", "rows.db": "1", "opened.db": ""})
     for file in (folders.root / running).glob("*.*"):
         os.utime(file, (2, 2))
 

@@ -295,13 +295,20 @@ class WrittenContainerFiles:
     async def _judge(self, path: PurePath, archive: bytes, member: tarfile.TarInfo | None) -> None:
         """Drop a path that is an empty directory, a socket, a link or a product of the container's start."""
         # The archive of a directory has a file's second name as a hard link.
-        if member is None or not (member.isfile() or member.islnk()):
+        if member is None or not (member.isfile() or member.islnk()) or self._is_empty_database(path, member):
             del self._kinds[path]
             return
 
         self._apply_header(path, archive, member)
         if self._kinds[path] is FileKind.UNKNOWN and await self._is_from_startup(path, int(member.mtime)):
             del self._kinds[path]
+
+    def _is_empty_database(self, path: PurePath, member: tarfile.TarInfo) -> bool:
+        """Return whether a program has only opened a database, for which SQLite creates an empty file."""
+        has_journal = any(
+            PurePath(f"{path}{suffix}") in self._changed for suffix in file_kinds.JOURNAL_SUFFIXES
+        )
+        return file_kinds.has_database_suffix(path) and member.isfile() and not (member.size or has_journal)
 
     async def _is_from_startup(self, path: PurePath, second: int) -> bool:
         """Return whether a file that was last changed in the given second predates the first request."""
