@@ -99,7 +99,16 @@ def check_containers(
         container.problem: container.is_remote for container in containers if container.problem
     }.items():
         message = f"cannot check for data {loss}: {problem}"
-        yield Finding(Kind.LEAVES_FILES, service, message, cost=None if is_remote else cost)
+        remedy = (
+            'if the engine was busy, the next check may succeed; if no file matters, add "*" to disposable'
+        )
+        yield Finding(
+            Kind.LEAVES_FILES,
+            service,
+            message,
+            [] if is_remote else [remedy],
+            cost=None if is_remote else cost,
+        )
 
     for volume in settings.to_seed or ():
         yield from _describe_seeding(service, volume, containers)
@@ -253,7 +262,7 @@ def _advise_on_keeping(service: str, containers: Sequence[ContainerData], settin
             f"to keep it, {', '.join(steps)}, and run `up`, which then says how to copy the files"
         )
     elif among_code:
-        remedy = _advise_on_move(service, among_code, key, settings.make_deploy_command())
+        remedy = _advise_on_move(service, containers, key, settings.make_deploy_command())
     else:
         advice = "to keep it, deploy with this volume, which starts with these files"
         remedy = Remedy(advice, key, settings.make_deploy_command())
@@ -335,18 +344,23 @@ def _group_patterns(files: Sequence[WrittenFile]) -> dict[PurePath, dict[str, No
     return names
 
 
-def _advise_on_move(service: str, files: Sequence[WrittenFile], key: str, deploy: Command) -> Remedy:
-    """Return the steps that move files out of the code."""
-    names = _group_patterns(files)
-    script = " && ".join(format_move(directory, patterns) for directory, patterns in names.items())
-    places = ", ".join(f"{directory / MOVE_DIRECTORY}/" for directory in names)
+def _advise_on_move(service: str, containers: Sequence[ContainerData], key: str, deploy: Command) -> Remedy:
+    """Return the steps that move files out of the code, in each container that has some."""
+    moves, directories = [], {}
+    for container in containers:
+        if names := _group_patterns([file for file in container.files if file.directory is None]):
+            script = " && ".join(format_move(directory, patterns) for directory, patterns in names.items())
+            moves.append(Command("exec", ["--replica", container.name, "--", "sh", "-c", script], service))
+            directories |= names
+
+    places = ", ".join(f"{directory / MOVE_DIRECTORY}/" for directory in directories)
 
     # Maintenance mode keeps visitors from writing to the old place meanwhile.
     return Remedy(
         f"a volume cannot keep a file that lies among the code, so change the program to use {places}, set "
         f"`{key}`, and run",
         Command("pause", ["--maintenance"], service),
-        Command("exec", ["--", "sh", "-c", script], service),
+        *moves,
         deploy,
         Command("resume", service=service),
     )

@@ -5,6 +5,7 @@ import json
 import re
 import tarfile
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import PurePath
 from unittest import mock
 
@@ -69,7 +70,7 @@ class MemoryContainer(ContainerReader):
         return buffer.getvalue()[:limit]
 
 
-async def inspect(*paths: str, contents: bytes = b"", rules: ContainerRules | None = None) -> ContainerData:
+async def inspect(*paths: str, contents: bytes = b"1", rules: ContainerRules | None = None) -> ContainerData:
     reader = MemoryContainer(dict.fromkeys(paths, contents))
     return await WrittenContainerFiles(reader, DETAILS, rules or ContainerRules()).inspect("shop-1", {})
 
@@ -88,8 +89,33 @@ async def test_stateless_container_has_no_data() -> None:
     assert to_notes(check_containers("shop", [data])) == []
 
 
+@pytest.mark.parametrize(
+    ("written", "is_data"),
+    [
+        ({"/app/db.sqlite3": b""}, False),
+        ({"/app/db.sqlite3": b"", "/app/db.sqlite3-wal": b"1"}, True),
+        ({"/app/uploads/empty.txt": b""}, True),
+    ],
+)
+async def test_database_that_was_only_opened_is_no_data(written, is_data):
+    data = await WrittenContainerFiles(MemoryContainer(written), DETAILS, ContainerRules()).inspect("a", {})
+    assert data.has_data is is_data
+
+
+async def test_each_replica_moves_its_own_files():
+    containers = [
+        replace(await inspect(path), name=name)
+        for name, path in (("shop-1", "/app/uploads/a"), ("shop-2", "/app/a.db"), ("shop-3", "/app/b.db"))
+    ]
+    (note,) = to_notes(check_containers("shop", containers, DataSettings((), [], [])))
+
+    moves = [command["arguments"] for command in note["commands"] if command["name"] == "exec"]
+    assert [arguments[:2] for arguments in moves] == [["--replica", "shop-2"], ["--replica", "shop-3"]]
+    assert ["a.db" in arguments[-1] for arguments in moves] == [True, False]
+
+
 async def list_data(times: Mapping[str, float]) -> list[str]:
-    reader = MemoryContainer(dict.fromkeys(times, b""), times)
+    reader = MemoryContainer(dict.fromkeys(times, b"1"), times)
     data = await WrittenContainerFiles(reader, DETAILS, ContainerRules()).inspect("shop-1", {})
     return [str(file.path) for file in data.files]
 
