@@ -17,10 +17,17 @@ from loadbalancer.config.lints.paths import (
     is_outside_routes,
 )
 from loadbalancer.config.lints.placeholders import describe_placeholder
+from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.options.routes import RouteSettings
+from loadbalancer.config.raw_options import PROTECTING_OPTIONS
 from loadbalancer.config.settings import Settings
 from loadbalancer.config.values.path_patterns import to_exact_entry
 from loadbalancer.config.values.validators import get_entry_name
+
+_NO_REQUESTS_PROBLEM = (
+    "protects nothing, because this service has no web process; move it to the service that gets the "
+    "requests, or remove it"
+)
 
 
 def check_controls(settings: Settings, routes: RouteSettings) -> Iterator[tuple[str, str]]:
@@ -38,7 +45,16 @@ def check_controls(settings: Settings, routes: RouteSettings) -> Iterator[tuple[
         "request-header": [*map(describe_kept_header, settings.request_header)],
         "label": [_describe_label(label, settings) for label in settings.label],
     }
-    return ((key, problem) for key, found in problems.items() for problem in found if problem)
+    yield from ((key, problem) for key, found in problems.items() for problem in found if problem)
+
+    # A line that is appended to a file lands in its last table, which is often a database's.
+    if not settings.web and _has_protected_part(settings):
+        key = next((to_key(name) for name in PROTECTING_OPTIONS if getattr(settings, name)), "route")
+        yield key, _NO_REQUESTS_PROBLEM
+
+
+def _has_protected_part(settings: Settings) -> bool:
+    return settings.is_protected or any(route.is_protected for route in settings.route.values())
 
 
 def _describe_private_entry(entry: str, entries: Collection[str], prefixes: Sequence[str]) -> str:
@@ -99,7 +115,7 @@ def _describe_auth_url(url: str) -> str:
 
 def _describe_label(label: str, settings: Settings) -> str:
     control = find_labeled_control(label)
-    if not control or settings.is_protected or any(route.is_protected for route in settings.route.values()):
+    if not control or _has_protected_part(settings):
         return ""
     return (
         f"{get_entry_name(label)} is for another proxy, and the load balancer does not enforce it; set "
