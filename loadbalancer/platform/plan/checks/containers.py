@@ -346,14 +346,14 @@ def _group_patterns(files: Sequence[WrittenFile]) -> dict[PurePath, dict[str, No
 
 def _advise_on_move(service: str, containers: Sequence[ContainerData], key: str, deploy: Command) -> Remedy:
     """Return the steps that move files out of the code, in each container that has some."""
-    moves, directories = [], {}
+    moves = []
     for container in containers:
         if names := _group_patterns([file for file in container.files if file.directory is None]):
             script = " && ".join(format_move(directory, patterns) for directory, patterns in names.items())
             moves.append(Command("exec", ["--replica", container.name, "--", "sh", "-c", script], service))
-            directories |= names
 
-    places = ", ".join(f"{directory / MOVE_DIRECTORY}/" for directory in directories)
+    among_code = (file for container in containers for file in container.files if file.directory is None)
+    places = ", ".join(dict.fromkeys(f"{_choose_place(file)}/" for file in among_code))
 
     # Maintenance mode keeps visitors from writing to the old place meanwhile.
     return Remedy(
