@@ -6,7 +6,6 @@ from loadbalancer.api.problems import Problem
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.jobs.runner import Job
-from loadbalancer.platform.plan.checks.advice import list_paths
 from loadbalancer.platform.state.effective_config import EffectiveConfig
 
 
@@ -28,6 +27,6 @@ def reject_job_data(job: Job, spec: ServiceSpec, config: EffectiveConfig) -> Non
 
     summary = (
         f"the {job.request.kind} command has written data outside its volumes, which no replica would see: "
-        f"{list_paths(paths)} in the container {data.name}"
+        f"{', '.join(paths)} in the container {data.name}"
     )
     raise BackendError(Problem(summary, keeping, discarding), code=ErrorCode.PRE_DEPLOY_FAILED)
