@@ -87,8 +87,11 @@ async def test_enter_in_a_field_only_shows_the_button_that_deletes_data(page, lb
 
     button = page.get_by_role("dialog").locator("button[type=submit]")
     await expect(button).to_contain_text("and delete data")
-    await page.get_by_label("Image").press("Enter")
+    await page.get_by_label("Image").focus()
+    for _ in range(2):  # The second one is a repetition of the held key.
+        await page.keyboard.down("Enter")
 
+    assert await button.is_enabled()
     await expect(button).to_be_focused()
     await expect(button).to_be_in_viewport()
 

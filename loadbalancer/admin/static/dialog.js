@@ -166,9 +166,10 @@ export async function runDialog({ title, text, confirm, progress, send, danger, 
     if (dialog.open) focused.focus({ preventScroll: true }); // A disabled button loses the focus.
   });
 
-  // Enter in a field must not accept a cost that only the button names, which may be out of view.
+  // Enter in a field must not accept a cost that only the button names, which may be out of view. Nor must a
+  // key that is still held.
   form.addEventListener("keydown", (event) => {
-    if (event.key !== "Enter" || !(event.target instanceof HTMLInputElement) || !verdict?.consent) return;
+    if (event.key !== "Enter" || !(event.target instanceof HTMLInputElement || event.repeat) || !verdict?.consent) return;
     event.preventDefault();
     confirmButton.focus();
   });
