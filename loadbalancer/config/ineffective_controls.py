@@ -25,8 +25,8 @@ from loadbalancer.config.values.path_patterns import to_exact_entry
 from loadbalancer.config.values.validators import get_entry_name
 
 _NO_REQUESTS_PROBLEM = (
-    "protects nothing, because this service has no web process; move it to the service that gets the "
-    "requests, or remove it"
+    "protects nothing, because this table names no web process; if it should have one, set web = true; "
+    "otherwise move the key to the service that gets the requests, or remove it"
 )
 
 
@@ -48,8 +48,9 @@ def check_controls(settings: Settings, routes: RouteSettings) -> Iterator[tuple[
     yield from ((key, problem) for key, found in problems.items() for problem in found if problem)
 
     # A line that is appended to a file lands in its last table, which is often a database's.
-    if not settings.web and _has_protected_part(settings):
-        key = next((to_key(name) for name in PROTECTING_OPTIONS if getattr(settings, name)), "route")
+    if not settings.web and (settings.private or _has_protected_part(settings)):
+        names = (*PROTECTING_OPTIONS, "private", "route")
+        key = next(to_key(name) for name in names if getattr(settings, name))
         yield key, _NO_REQUESTS_PROBLEM
 
 

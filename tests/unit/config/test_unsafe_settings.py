@@ -171,7 +171,7 @@ def test_key_for_data_at_the_top_level_needs_a_program_there():
 
 
 @pytest.mark.parametrize("command", [apply, up])
-@pytest.mark.parametrize("lines", [OFFICE, AUTH, f'[service.db.route."/a"]\n{OFFICE}'])
+@pytest.mark.parametrize("lines", [OFFICE, AUTH, 'private = "/a"', f'[service.db.route."/a"]\n{OFFICE}'])
 def test_control_of_a_service_without_requests_is_refused(command, lines):
     database = '[service.db]\nimage = "db"\nprocess.server.command = "serve"\n'
     command(SHOP + OFFICE + WORKER + database)
