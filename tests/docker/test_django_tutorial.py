@@ -36,7 +36,7 @@ def test_django_tutorial_with_docker(fleet: str, server_options: tuple[str, ...]
         shop = TutorialProject(tmp_path, lb.port)
         shop.create()
         shop.write("Dockerfile", find_block("# Dockerfile"))
-        shop.run(find_block("printf"))
+        shop.run(find_block(r"printf '%s\n'"))
         project_file = make_project_file(with_docker=True)
         shop.deploy_and_roll_back(project_file.replace('volume = "', f'volume = "{fleet}-'))
 
