@@ -290,7 +290,7 @@ def _find_failed_changes(controllers: Sequence[ServiceController]) -> dict[str, 
 async def _add_drift(row: ServiceSummary, service: Service, file: str) -> ServiceSummary:
     drift = await service.find_drift(TAG_CACHE_SECONDS)
     drift += await service.history.find_folder_drift(service.desired.current_version, FOLDER_CACHE_SECONDS)
-    advice = advise_on_drift(service.name, drift, is_project=bool(row.project), file=file)
+    advice = advise_on_drift(service.name, drift, project=row.project, file=file)
     # A deployment is about to remove the difference, and a failed one is a problem with advice of its own.
     has_failed = find_failed_change(service.desired) and not find_outdated_failure(service.desired)
     if row.deploying is not None or has_failed:

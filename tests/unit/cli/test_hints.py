@@ -12,6 +12,7 @@ from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.cli.client.response import AdminResponse, extract_message
 from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.follow.deploy_progress import describe_drift
 from loadbalancer.cli.follow.status_render import list_summary_lines
 from loadbalancer.cli.output.hints import CommandTarget, complete_commands, set_target
 from tests.support.cli.responses import make_problem, make_status, make_summary
@@ -97,6 +98,13 @@ def test_up_in_the_status_deploys_the_service_that_has_the_problem(target, servi
     set_target(target)
 
     assert list_summary_lines(status)[-1].endswith(f"loadbalancer up{options}")
+
+
+@pytest.mark.parametrize("target", [CommandTarget(), STAGING])
+def test_drift_of_a_destination_is_resolved_there(target):
+    set_target(target)
+    (line,) = describe_drift("web-test", ["code"], project="shop.test")
+    assert line.endswith("loadbalancer up --destination test")
 
 
 @pytest.mark.parametrize("header", [None, "[{", "[1]"])
