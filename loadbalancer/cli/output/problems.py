@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from loadbalancer.api.status import StatusProblem
 
 
-def read_problem(schema: ProblemSchema, services: Sequence[str] = (), destination: str = "") -> Problem:
-    """Return a problem that the server has sent. `complete_commands` explains the other arguments."""
+def read_problem(schema: ProblemSchema, services: Sequence[str] = ()) -> Problem:
+    """Return a problem that the server has sent. `complete_commands` explains `services`."""
 
     def read(message: MessageSchema) -> str:
-        return complete_commands(message["text"], message["commands"], services, destination)
+        return complete_commands(message["text"], message["commands"], services)
 
     # A step without a command of ours is a line for a file, in which no flag may turn into a key.
     remedies = []
@@ -43,9 +43,9 @@ def read_problem(schema: ProblemSchema, services: Sequence[str] = (), destinatio
     return Problem(read(schema["summary"]), *remedies, output=schema["output"])
 
 
-def read_status_problem(problem: StatusProblem, destination: str = "") -> Problem:
+def read_status_problem(problem: StatusProblem) -> Problem:
     """Return the parts of a problem of `/lb/status`."""
-    return read_problem(problem["problem"], problem["services"], destination)
+    return read_problem(problem["problem"], problem["services"])
 
 
 def format_problem(problem: str, prefix: str = "", stream: IO[str] | None = None) -> str:

@@ -4,7 +4,7 @@ dashboard.
 
 import asyncio
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import repeat
 
@@ -21,10 +21,11 @@ from loadbalancer.admin.common.service_context import (
 )
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.api.advice import advise_on_drift
-from loadbalancer.api.commands import list_commands
+from loadbalancer.api.commands import find_destination, list_commands
 from loadbalancer.api.defaults import get_state_folder
 from loadbalancer.api.deployments import PageCheckList
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.problems import add_destination
 from loadbalancer.api.replicas import UsageReport
 from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
 from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
@@ -220,16 +221,19 @@ async def build_status_report(
 
     unmatched = control.context.registry.metrics.counters.unmatched_requests
     published = [controller.published for controller in controllers]
+    projects = {row.service: row.project for row in rows if row.project}
     problems = list_problems(
         list(zip(published, diagnoses, strict=True)),
         certificates,
         _drop_outdated_errors(config_errors, controllers),
         [entry for entry in unmatched if wall_time() - entry.at < SAMPLES_PER_MINUTE],
         warnings,
-        {row.service for row in rows if row.project},
+        projects,
         _find_failed_changes(controllers),
         file,
     )
+
+    problems = [_name_destination(problem, projects) for problem in problems]
 
     judged_rows = rows
     if has_service_prefix():
@@ -285,6 +289,13 @@ def _find_failed_changes(controllers: Sequence[ServiceController]) -> dict[str, 
         for controller in controllers
         if (deployment := find_failed_change(controller.service.desired))
     }
+
+
+def _name_destination(problem: StatusProblem, projects: Mapping[str, str]) -> StatusProblem:
+    """Keep the remedy for a problem of staging from deploying production."""
+    service = next(iter(problem.services), "")
+    destination = find_destination(service, projects.get(service))
+    return replace(problem, remedy=add_destination(problem.remedy, destination)) if destination else problem
 
 
 async def _add_drift(row: ServiceSummary, service: Service, file: str) -> ServiceSummary:

@@ -7,15 +7,13 @@ from collections.abc import Iterator
 import click
 import pytest
 
-from loadbalancer.api.commands import Command, Message
-from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.api.commands import Command, Message, find_destination, make_up_command
+from loadbalancer.api.problems import Remedies, Remedy, add_destination
 from loadbalancer.cli.client.response import AdminResponse, extract_message
 from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.follow.deploy_progress import describe_drift
-from loadbalancer.cli.follow.status_render import list_summary_lines
 from loadbalancer.cli.output.hints import CommandTarget, complete_commands, set_target
-from tests.support.cli.responses import make_problem, make_status, make_summary
 
 STAGING = CommandTarget(destination="test", has_project=True)
 
@@ -79,25 +77,33 @@ def test_command_for_another_project_gets_no_destination() -> None:
     assert complete_commands(message, message.commands, ["web"]) == f"{message} --url ssh://a@b"
 
 
+def test_command_is_meant_for_the_first_service():
+    message = Message("run ", Command("up"))
+    set_target(STAGING)
+
+    assert complete_commands(message, message.commands, ["hooks", "web-test"]) == message
+
+
 @pytest.mark.parametrize(
-    ("target", "services", "project", "options"),
+    ("service", "project", "destination"),
     [
-        (CommandTarget(url="ssh://a@b"), ["web-test"], "shop.test", " --destination test --url ssh://a@b"),
-        (CommandTarget(), ["web-test"], "test", ""),
-        (CommandTarget(), ["web"], "shop.test", ""),
-        (CommandTarget(), ["hooks", "web-test"], "hooks", ""),
-        (STAGING, ["hooks", "web-test"], "hooks", ""),
-        (STAGING, ["web-test"], "renamed", " --destination test"),
+        ("web-test", "shop.test", "test"),
+        ("web-test", "test", ""),
+        ("web", "shop.test", ""),
+        ("web", None, ""),
     ],
 )
-def test_up_in_the_status_deploys_the_service_that_has_the_problem(target, services, project, options):
-    problem = Problem("it is open", Remedy("fix that, then run", Command("up")))
-    status = make_status(services[0], project=project)
-    status["services"] += [make_summary(name, project="shop.test") for name in services[1:]]
-    status["problems"] = [make_problem("", "", problem=problem.as_dict(), services=services)]
-    set_target(target)
+def test_destination_is_the_suffix_of_both_names(service, project, destination):
+    assert find_destination(service, project) == destination
 
-    assert list_summary_lines(status)[-1].endswith(f"loadbalancer up{options}")
+
+def test_only_an_up_without_a_destination_gets_one():
+    up, resume = Command("up", ["--yes"]), Command("resume")
+    remedies = Remedies(Remedy("run", resume, up), Message("or `", make_up_command("test"), "`"))
+
+    named = add_destination(remedies, "test")
+    assert named.items[0].steps == [str(resume), f"{up} --destination test"]
+    assert (named.items[1], len(named.commands)) == (remedies.items[1], 3)
 
 
 @pytest.mark.parametrize("target", [CommandTarget(), STAGING])

@@ -196,6 +196,17 @@ async def test_failed_first_up_says_how_to_free_its_host(world: ControlPlaneRig,
     assert not (await up(world, "blog", "blog", host="shop"))["failures"]
 
 
+@pytest.mark.parametrize("images", [["shop:1", MISSING_IMAGE], [MISSING_IMAGE]])
+@pytest.mark.virtual_time
+async def test_status_advises_the_up_of_the_destination(world, images):
+    await world.start("")
+    for image in images:
+        await up(world, "shop.test", "web-test", image=image)
+
+    _, status = await world.admin_request("GET", "/lb/status")
+    assert "loadbalancer up --destination test" in status["problems"][0]["remedy"]
+
+
 @pytest.mark.wording
 @pytest.mark.virtual_time
 async def test_failed_first_up_without_a_host_says_so_in_words(world: ControlPlaneRig) -> None:
