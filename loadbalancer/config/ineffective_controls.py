@@ -25,8 +25,8 @@ from loadbalancer.config.values.path_patterns import to_exact_entry
 from loadbalancer.config.values.validators import get_entry_name
 
 _NO_REQUESTS_PROBLEM = (
-    "protects nothing, because this table names no web process; if it should have one, set web = true; "
-    "otherwise move the key to the service that gets the requests, or remove it"
+    "protects nothing, because this table names no web process; move the key to the service that gets the "
+    "requests, or remove it; if this service is a website, and no database, set web = true"
 )
 
 

@@ -1,7 +1,7 @@
 """Refuses a second replica beside a single writer. No I/O.
 
-A single writer is the only replica of a process type that has declared data and an explicit `stop-first`. Its
-user has said that two instances must not open that data, and a second replica would be such an instance.
+A single writer is the only replica of a process type that has declared data, and an explicit `stop-first` or
+no web process beside it. Two instances must not open that data, and a second replica would be one of them.
 """
 
 from collections.abc import Sequence
@@ -11,7 +11,7 @@ from loadbalancer.api.problems import Problem
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.model.update_order import demands_stop_first, list_declared_data
+from loadbalancer.fleet.model.update_order import forbids_second_writer, list_declared_data
 
 
 def list_exclusive_data(replica_set: ReplicaSet, process: str) -> list[str]:
@@ -30,7 +30,7 @@ def list_exclusive_data(replica_set: ReplicaSet, process: str) -> list[str]:
 
     if count > 1 or process not in spec.process_types:
         return []
-    if not demands_stop_first(spec, process, options.start_first):
+    if not forbids_second_writer(spec, process, options.start_first):
         return []
 
     instances = [instance for replica in members for instance in replica.instances]

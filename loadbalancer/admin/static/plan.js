@@ -16,6 +16,7 @@ import { renderProblem, withCode } from "./problem.js";
 const CONSEQUENCES = {
   deletes_files: "delete data",
   splits_data: "split the site's data",
+  shares_data: "give data a second writer",
   data: "take data off the site",
   web_process: "remove the web process",
   access: "open what is protected",

@@ -6,7 +6,7 @@ rollback keeps the count, so the old version is marked, and `plan.checks.writers
 
 from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import WEB, ServiceSpec
-from loadbalancer.fleet.model.update_order import demands_stop_first, list_declared_data
+from loadbalancer.fleet.model.update_order import forbids_second_writer, list_declared_data
 from loadbalancer.platform.state.configuration import DesiredConfiguration
 from loadbalancer.platform.state.deployment import Deployment
 
@@ -23,7 +23,7 @@ def list_single_writers(desired: DesiredConfiguration, spec: ServiceSpec) -> lis
     return [
         name
         for name in spec.process_types
-        if counts.get(name, 1) == 1 and demands_stop_first(spec, name, start_first)
+        if counts.get(name, 1) == 1 and forbids_second_writer(spec, name, start_first)
     ]
 
 

@@ -4,18 +4,22 @@
 a service autoscale is refused by `config.unsafe_settings`.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from loadbalancer.api.commands import Command
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Problem, Remedy
-from loadbalancer.config.service_spec import WEB, ServiceVersion, get_spec
+from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.values.mounts import list_data_mounts, list_writable_targets
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.model.update_order import demands_stop_first, list_declared_data
+from loadbalancer.fleet.model.update_order import (
+    demands_stop_first,
+    forbids_second_writer,
+    list_declared_data,
+)
 from loadbalancer.fleet.replica_count import compute_replica_count
 from loadbalancer.fleet.single_writers import check_writer_count, make_second_writer_error
 from loadbalancer.platform.plan.change import ChangePlan, Edit
@@ -44,9 +48,39 @@ def check_edit(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
         # Several replicas need `stop-first` to pass their anonymous volumes on, and do not share those.
         mounts = list_data_mounts(edit.spec.for_process(process).all_volumes)
         paths = [*options.persist, *list_writable_targets(mounts)]
-        if paths and demands_stop_first(edit.spec, process, options.start_first_types):
+        if paths and forbids_second_writer(edit.spec, process, options.start_first_types):
             raise make_second_writer_error(process, paths, f"{edit.name}: ")
     return ()
+
+
+def check_new_web_process(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
+    if (desired := edit.observed.desired) and (version := desired.current_version):
+        yield from _check_web_process(edit.name, version.spec, edit.spec, edit.entry.options.persist)
+
+
+def check_deployed_web_process(switch: Switch) -> Iterator[Finding]:
+    persist = switch.service.replica_set.options.persistent_paths
+    yield from _check_web_process(switch.name, switch.service.spec, switch.target.spec, persist)
+
+
+def _check_web_process(
+    name: str, old: ServiceSpec, new: ServiceSpec, persist: Collection[str]
+) -> Iterator[Finding]:
+    """Yield a question if a first web process would open the data of a worker.
+
+    In a database's table, a key such as `command` or `host` starts the image's server a second time.
+    """
+    if WEB in old.process_types or WEB not in new.process_types:
+        return
+
+    workers = [process for process in old.process_types if process in new.process_types]
+    if workers and (paths := list_declared_data(new, persist, ())):
+        text = (
+            f"a new web process would write to {', '.join(paths)} beside the process {', '.join(workers)}; "
+            "two database servers destroy such files"
+        )
+        remedy = f"if this is a database, leave out web, host and path, and edit process.{workers[0]}.command"
+        yield Finding(Kind.SHARES_DATA, name, text, [remedy], cost="data")
 
 
 def check_scaling(plan: ChangePlan) -> Sequence[Finding]:

@@ -279,3 +279,34 @@ async def test_mistyped_process_type_is_no_single_writer(world):
     await start(world, single())
     await world.admin_request("POST", "/lb/services/shop/processes/nosuch/scale", {"replicas": 2})
     assert world.last_error_code is ErrorCode.UNKNOWN_PROCESS_TYPE
+
+
+def database(replicas=1, **options):
+    table = service_table("shop", image="db:1", **{"volume": "data:/data", **options})
+    return table.replace('host = "shop"\n', "") + process_table("server", replicas=replicas)
+
+
+@pytest.mark.parametrize(
+    ("options", "status"), [({}, 409), ({"update_order": "start-first"}, 200), ({"volume": []}, 200)]
+)
+@pytest.mark.virtual_time
+async def test_database_gets_no_second_server(world, options, status):
+    await start(world, database(**options))
+    path = "/lb/services/shop/processes/server/scale"
+    assert (await world.admin_request("POST", path, {"replicas": 2}))[0] == status
+
+
+@pytest.mark.parametrize(
+    ("edited", "code"),
+    [
+        (database(2), ErrorCode.SINGLE_WRITER),
+        (database(command="serve --verbose"), ErrorCode.CONFIRMATION_REQUIRED),
+        (database(web=True, update_order="stop-first"), ErrorCode.CONFIRMATION_REQUIRED),
+    ],
+)
+@pytest.mark.virtual_time
+async def test_edit_gives_a_database_no_second_server(world, edited, code):
+    await start(world, database())
+
+    status, _ = await world.admin_request("PUT", "/lb/services", tomllib.loads(edited))
+    assert (status, world.last_error_code) == (409, code)
