@@ -113,10 +113,9 @@ class ReplicaProblem:
 
     @property
     def is_still_starting(self) -> bool:
-        """Whether a new replica is loading or has no open port, which is normal until the start timeout."""
-        code = Reason.from_source(self.reason).code
-        is_port_closed = code in (ReasonCode.NOT_LISTENING, ReasonCode.PORT_UNREACHABLE)
-        return self.is_loading or (self.is_first_start and is_port_closed)
+        """Whether a new replica is delayed, loading or without an open port, which is normal at first."""
+        normal = (ReasonCode.NOT_STARTED, ReasonCode.NOT_LISTENING, ReasonCode.PORT_UNREACHABLE)
+        return self.is_loading or (self.is_first_start and Reason.from_source(self.reason).code in normal)
 
 
 @dataclass(frozen=True, slots=True)
