@@ -23,5 +23,6 @@ The modules, in reading order:
 - `commands`: the commands that a message suggests.
 - `problems`: the parts of a problem: what has failed, the output and the remedies.
 - `advice`: the remedies that several messages suggest.
+- `destinations`: the `--destination` of a suggested `up`.
 - `defaults`: the defaults and names that the client commands share with the server.
 """

@@ -3,7 +3,7 @@
 import json
 from collections.abc import Collection, Iterable, Sequence
 
-from loadbalancer.api.commands import Command, Message, find_destination, make_up_command
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.problems import Remedy
 
 MOVED_TAG = "image-id"
@@ -63,7 +63,7 @@ def explain_held_controls(
 
 
 def advise_on_drift(
-    service: str, fields: Sequence[str], *, project: str | None, file: str = "FILE"
+    service: str, fields: Sequence[str], *, is_project: bool, file: str = "FILE"
 ) -> list[Message]:
     """Return one sentence for each way in which a version differs from its configuration, with the command
     that resolves it in backticks.
@@ -71,16 +71,14 @@ def advise_on_drift(
     Args:
         service: The name of the service, or an empty string for the unnamed one.
         fields: The names of the fields that differ, including pseudo fields.
-        project: The project whose `up` has configured the service, if any.
+        is_project: Whether `up` has configured the service.
         file: The file that has configured it otherwise, as far as that is known.
     """
-    up = make_up_command(find_destination(service, project))
-
     sentences = []
     if differing := [field for field in fields if field not in (MOVED_TAG, EDITED_FOLDER)]:
         advice = Message("to match the configuration, run: `", Command("apply", ["--force", file]), "`")
-        if project or "code" in differing:
-            advice = Message("to match the project's directory, run there: `", up, "`")
+        if is_project or "code" in differing:
+            advice = Message("to match the project's directory, run there: `", Command("up"), "`")
         elif any(field.startswith("env.") for field in differing):
             # `apply --force` would delete the variables that only `deploy` has set, which are often secrets.
             advice = Message(
@@ -93,12 +91,12 @@ def advise_on_drift(
             )
         )
     if MOVED_TAG in fields:
-        command = up if project else Command("deploy", service=service)
+        command = Command("up") if is_project else Command("deploy", service=service)
         sentences.append(
             Message("the image tag now points to another build; to deploy it, run: `", command, "`")
         )
     if EDITED_FOLDER in fields:
-        command = up if project else Command("deploy", ["--folder", "FOLDER"], service)
+        command = Command("up") if is_project else Command("deploy", ["--folder", "FOLDER"], service)
         problem = "the files in the folder have changed, and the service still runs the earlier copy"
         sentences.append(Message(f"{problem}; to deploy them, run: `", command, "`"))
     return sentences

@@ -11,7 +11,7 @@ from typing import Self
 
 from typing_extensions import TypedDict
 
-from loadbalancer.api.commands import Command, Message, SuggestedCommand, list_commands, make_up_command
+from loadbalancer.api.commands import Command, Message, SuggestedCommand, list_commands
 
 OUTPUT_SEPARATOR = "; last output: "
 """Precedes a program's output in a line of text. Public endpoints cut the text off there."""
@@ -126,24 +126,6 @@ class Problem(Message):
             for remedy in self.remedies
         ]
         return ProblemSchema(summary=_serialize(self.summary), output=list(self.output), remedies=remedies)
-
-
-def add_destination(text: str, destination: str) -> str:
-    """Return a message or its remedies, with `--destination` in each `up` that lacks it."""
-    if isinstance(text, Remedies):
-        return Remedies(*(add_destination(item, destination) for item in text.items))
-    if isinstance(text, Remedy):
-        return Remedy(*(add_destination(part, destination) for part in (text.advice, *text.steps)))
-
-    parts: list[str | Command] = []
-    position = 0
-    for listed in list_commands(text):
-        command = Command(listed["name"], listed["arguments"], listed["service"], listed["project"])
-        if command.name == "up" and "--destination" not in command.arguments:
-            command = make_up_command(destination, *command.arguments)
-        parts += [text[position : listed["start"]], command]
-        position = listed["end"]
-    return Message(*parts, text[position:])
 
 
 def _serialize(text: str) -> MessageSchema:

@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import PurePath
 
-from loadbalancer.api.commands import find_destination
 from loadbalancer.api.problems import Problem
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.values.mounts import (
@@ -161,7 +160,6 @@ async def _inspect_survivors(
         to_seed=(),
         autoscaled_to=autoscaled_to,
         is_project=bool(entry.project),
-        destination=find_destination(entry.name, entry.project),
         existing_volumes=existing,
     )
     return InspectedContainers(entry.name, containers, settings)
@@ -248,7 +246,6 @@ async def inspect_replicas(
         previous=service.pool.running_spec.volumes,
         autoscaled_to=autoscaled_to,
         is_project=bool(service.effective_config.project),
-        destination=find_destination(service.name, service.effective_config.project),
         existing_volumes=await _list_volume_names(service.backend) if has_files else (),
     )
     return InspectedContainers(service.name, containers, settings)

@@ -21,11 +21,11 @@ from loadbalancer.admin.common.service_context import (
 )
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.api.advice import advise_on_drift
-from loadbalancer.api.commands import find_destination, list_commands
+from loadbalancer.api.commands import list_commands
 from loadbalancer.api.defaults import get_state_folder
 from loadbalancer.api.deployments import PageCheckList
+from loadbalancer.api.destinations import add_destination, infer_destinations
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.problems import add_destination
 from loadbalancer.api.replicas import UsageReport
 from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
 from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
@@ -191,7 +191,11 @@ async def build_status_report(
     diagnoses = await asyncio.gather(
         *(start_task(controller.sampler.monitor.diagnose_with_output()) for controller in controllers)
     )
-    rows = await _summarize_services(controllers, diagnoses, certificates, file)
+    projects = {
+        controller.published.name: controller.project for controller in controllers if controller.project
+    }
+    destinations = infer_destinations(projects)
+    rows = await _summarize_services(controllers, diagnoses, certificates, destinations, file)
 
     # The playground exists only beside a single service.
     excused = clicked.hostnames if clicked else set()
@@ -221,19 +225,18 @@ async def build_status_report(
 
     unmatched = control.context.registry.metrics.counters.unmatched_requests
     published = [controller.published for controller in controllers]
-    projects = {row.service: row.project for row in rows if row.project}
     problems = list_problems(
         list(zip(published, diagnoses, strict=True)),
         certificates,
         _drop_outdated_errors(config_errors, controllers),
         [entry for entry in unmatched if wall_time() - entry.at < SAMPLES_PER_MINUTE],
         warnings,
-        projects,
+        destinations,
         _find_failed_changes(controllers),
         file,
     )
 
-    problems = [_name_destination(problem, projects) for problem in problems]
+    problems = [_name_destination(problem, destinations) for problem in problems]
 
     judged_rows = rows
     if has_service_prefix():
@@ -271,6 +274,7 @@ async def _summarize_services(
     controllers: Sequence[ServiceController],
     diagnoses: Sequence[Diagnosis],
     certificates: Sequence[CertificateState],
+    destinations: Mapping[str, str],
     file: str,
 ) -> list[ServiceSummary]:
     all_services = [controller.published for controller in controllers]
@@ -280,7 +284,8 @@ async def _summarize_services(
     )
 
     services = [controller.service for controller in controllers]
-    return await asyncio.gather(*map(start_task, map(_add_drift, rows, services, repeat(file))))
+    completed = map(_add_drift, rows, services, repeat(destinations), repeat(file))
+    return await asyncio.gather(*map(start_task, completed))
 
 
 def _find_failed_changes(controllers: Sequence[ServiceController]) -> dict[str, Deployment]:
@@ -291,17 +296,19 @@ def _find_failed_changes(controllers: Sequence[ServiceController]) -> dict[str, 
     }
 
 
-def _name_destination(problem: StatusProblem, projects: Mapping[str, str]) -> StatusProblem:
-    """Keep the remedy for a problem of staging from deploying production."""
-    service = next(iter(problem.services), "")
-    destination = find_destination(service, projects.get(service))
-    return replace(problem, remedy=add_destination(problem.remedy, destination)) if destination else problem
+def _name_destination(problem: StatusProblem, destinations: Mapping[str, str]) -> StatusProblem:
+    destination = destinations.get(next(iter(problem.services), ""))
+    return replace(problem, remedy=add_destination(problem.remedy, destination))
 
 
-async def _add_drift(row: ServiceSummary, service: Service, file: str) -> ServiceSummary:
+async def _add_drift(
+    row: ServiceSummary, service: Service, destinations: Mapping[str, str], file: str
+) -> ServiceSummary:
     drift = await service.find_drift(TAG_CACHE_SECONDS)
     drift += await service.history.find_folder_drift(service.desired.current_version, FOLDER_CACHE_SECONDS)
-    advice = advise_on_drift(service.name, drift, project=row.project, file=file)
+    sentences = advise_on_drift(service.name, drift, is_project=bool(row.project), file=file)
+    advice = [add_destination(sentence, destinations.get(row.service)) for sentence in sentences]
+
     # A deployment is about to remove the difference, and a failed one is a problem with advice of its own.
     has_failed = find_failed_change(service.desired) and not find_outdated_failure(service.desired)
     if row.deploying is not None or has_failed:

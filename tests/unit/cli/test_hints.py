@@ -7,8 +7,9 @@ from collections.abc import Iterator
 import click
 import pytest
 
-from loadbalancer.api.commands import Command, Message, find_destination, make_up_command
-from loadbalancer.api.problems import Remedies, Remedy, add_destination
+from loadbalancer.api.commands import Command, Message
+from loadbalancer.api.destinations import add_destination, infer_destinations
+from loadbalancer.api.problems import Remedies, Remedy
 from loadbalancer.cli.client.response import AdminResponse, extract_message
 from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.errors import CommandError
@@ -90,16 +91,18 @@ def test_command_is_meant_for_the_first_service():
         ("web-test", "shop.test", "test"),
         ("web-test", "test", ""),
         ("web", "shop.test", ""),
-        ("web", None, ""),
+        ("example-com", "example.com", ""),
     ],
 )
 def test_destination_is_the_suffix_of_both_names(service, project, destination):
-    assert find_destination(service, project) == destination
+    assert infer_destinations({"shop": "shop", "own": "", service: project})[service] == destination
 
 
 def test_only_an_up_without_a_destination_gets_one():
     up, resume = Command("up", ["--yes"]), Command("resume")
-    remedies = Remedies(Remedy("run", resume, up), Message("or `", make_up_command("test"), "`"))
+    remedies = Remedies(
+        Remedy("run", resume, up), Message("or `", Command("up", ["--destination", "test"]), "`")
+    )
 
     named = add_destination(remedies, "test")
     assert named.items[0].steps == [str(resume), f"{up} --destination test"]
@@ -109,7 +112,7 @@ def test_only_an_up_without_a_destination_gets_one():
 @pytest.mark.parametrize("target", [CommandTarget(), STAGING])
 def test_drift_of_a_destination_is_resolved_there(target):
     set_target(target)
-    (line,) = describe_drift("web-test", ["code"], project="shop.test")
+    (line,) = describe_drift("web-test", ["code"], is_project=True, destination="test")
     assert line.endswith("loadbalancer up --destination test")
 
 

@@ -1,8 +1,9 @@
 """The list of the checks of a plan, and the function that runs them. No I/O."""
 
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Mapping
 from dataclasses import replace
 
+from loadbalancer.api.destinations import add_destination, infer_destinations
 from loadbalancer.api.findings import Finding
 from loadbalancer.platform.plan.change import ChangePlan, Edit, Removal, Trigger
 from loadbalancer.platform.plan.checks import (
@@ -109,4 +110,10 @@ def check_plan(plan: ChangePlan, facts: Facts) -> Generator[None, None, ChangePl
                 findings += part
                 yield
 
-    return replace(plan, findings=findings)
+    destinations = infer_destinations(plan.state.projects) if findings else {}
+    return replace(plan, findings=[_name_destination(finding, destinations) for finding in findings])
+
+
+def _name_destination(finding: Finding, destinations: Mapping[str, str]) -> Finding:
+    destination = destinations.get(finding.service or "")
+    return replace(finding, remedies=[add_destination(remedy, destination) for remedy in finding.remedies])

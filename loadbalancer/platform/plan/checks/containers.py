@@ -10,7 +10,7 @@ from pathlib import PurePath
 from typing import NamedTuple
 
 from loadbalancer.api.advice import advise_on_discarding
-from loadbalancer.api.commands import Command, make_up_command
+from loadbalancer.api.commands import Command
 from loadbalancer.api.consent import Cost
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.findings import Finding, Kind
@@ -43,7 +43,6 @@ class DataSettings:
         autoscaled_to: The value of `max-replicas` if the step leaves the containers to autoscaling, instead
             of removing them.
         is_project: Whether `up` deploys the service, and not `apply`.
-        destination: The result of `find_destination`.
         create_volumes: The command with which Compose creates the service's volumes. It is set only if no
             load balancer runs the containers, and so none can pause their requests.
         existing_volumes: The names that a new volume must not get, because it would then start with no copy.
@@ -56,14 +55,11 @@ class DataSettings:
     previous: Sequence[str] = ()
     autoscaled_to: int | None = None
     is_project: bool = True
-    destination: str = ""
     create_volumes: str = ""
     existing_volumes: Collection[str] = ()
 
     def make_deploy_command(self, *options: str) -> Command:
-        if self.is_project:
-            return make_up_command(self.destination, *options)
-        return Command("apply", [*options, UNKNOWN_FILE])
+        return Command("up", options) if self.is_project else Command("apply", [*options, UNKNOWN_FILE])
 
 
 class InspectedContainers(NamedTuple):

@@ -107,8 +107,7 @@ async def test_each_replica_moves_its_own_files():
         replace(await inspect(path), name=name)
         for name, path in (("shop-1", "/app/uploads/a"), ("shop-2", "/app/a.db"), ("shop-3", "/app/b.db"))
     ]
-    (note,) = to_notes(check_containers("shop", containers, DataSettings((), [], [], destination="test")))
-    assert "loadbalancer up --destination test" in note["message"]
+    (note,) = to_notes(check_containers("shop", containers, DataSettings((), [], [])))
 
     moves = [command["arguments"] for command in note["commands"] if command["name"] == "exec"]
     assert [arguments[:2] for arguments in moves] == [["--replica", "shop-2"], ["--replica", "shop-3"]]

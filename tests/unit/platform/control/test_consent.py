@@ -542,3 +542,20 @@ async def test_a_start_keeps_a_volume_that_only_the_running_version_mounts(world
 
     assert "rows" in await load(world, "stop", ONE + VARIABLE)
     assert await load(world, "stop", ONE + VARIABLE + VOLUME) == ""
+
+
+async def test_advice_for_written_data_deploys_its_destination(world, files, monkeypatch):
+    await world.start("")
+    for project, name in (("shop", "shop"), ("shop.test", "shop-test")):
+        services = {name: {"options": {"image": "shop:1", "host": name, "replicas": 1}}}
+        await world.admin_request("PUT", f"/lb/projects/{project}", {"services": services, "names": [name]})
+        await world.settle()
+    files["shop-test-1"] = [UPLOAD]
+
+    # Only a backend that can fill a volume gets advice with `up`.
+    monkeypatch.setattr(
+        type(world.controllers["shop-test"].service.backend), "volume_seeder", lambda _: object()
+    )
+
+    plan = await world.call("POST", "/shop-test/replicas/add?check=true", {"n": 1})
+    assert "loadbalancer up --destination test" in plan["notes"][0]["message"]

@@ -102,5 +102,5 @@ async def test_first_image_without_its_static_files_runs_no_command(world: Contr
 
 def test_no_advice_about_drift_deletes_a_variable() -> None:
     assert "--force" not in describe_drift("shop", ["image", "env.SECRET_KEY"])[0]
-    assert "--force" not in describe_drift("shop", ["image"], project="shop")[0]
+    assert "--force" not in describe_drift("shop", ["image"], is_project=True)[0]
     assert "--force" in describe_drift("shop", ["image"])[0]

@@ -200,6 +200,7 @@ async def test_failed_first_up_says_how_to_free_its_host(world: ControlPlaneRig,
 @pytest.mark.virtual_time
 async def test_status_advises_the_up_of_the_destination(world, images):
     await world.start("")
+    await up(world, "shop")
     for image in images:
         await up(world, "shop.test", "web-test", image=image)
 
