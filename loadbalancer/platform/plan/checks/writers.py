@@ -73,7 +73,8 @@ def _check_web_process(
     if WEB in old.process_types or WEB not in new.process_types:
         return
 
-    workers = [process for process in old.process_types if process in new.process_types]
+    # A worker that the new version lacks also runs until the deployment is over.
+    workers = old.process_types
     if workers and (paths := list_declared_data(new, persist, ())):
         text = (
             f"a new web process would write to {', '.join(paths)} beside the process {', '.join(workers)}; "
