@@ -301,6 +301,7 @@ async def test_database_gets_no_second_server(world, options, status):
     [
         (database(2), ErrorCode.SINGLE_WRITER),
         (database(command="serve --verbose"), ErrorCode.CONFIRMATION_REQUIRED),
+        (service_table("shop", image="db:1", volume="data:/data"), ErrorCode.CONFIRMATION_REQUIRED),
         (database(web=True, update_order="stop-first"), ErrorCode.CONFIRMATION_REQUIRED),
     ],
 )
@@ -310,3 +311,10 @@ async def test_edit_gives_a_database_no_second_server(world, edited, code):
 
     status, _ = await world.admin_request("PUT", "/lb/services", tomllib.loads(edited))
     assert (status, world.last_error_code) == (409, code)
+
+
+@pytest.mark.virtual_time
+async def test_command_that_no_process_would_run_is_refused(world):
+    await start(world, database())
+    status, message = await world.admin_request("POST", "/lb/services/shop/deploy", {"command": "serve"})
+    assert (status, "nothing would run it" in message) == (400, True)
