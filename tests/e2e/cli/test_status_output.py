@@ -121,7 +121,12 @@ def test_cli_shows_and_trusts_local_certificate(tmp_path: Path) -> None:
             "the certificate is listed",
         )
         assert "--insecure" in loadbalancer("status", env=env).stderr
-        assert line.search(render_status(json.loads(loadbalancer("status", "-k", "--json", env=env).stdout)))
+
+        # `status` shows the certificate that ends first, and the two are issued in either order.
+        lb.wait_for(LogCode.CERTIFICATE_ISSUED, host="127.0.0.1,::1")
+        status = render_status(json.loads(loadbalancer("status", "-k", "--json", env=env).stdout))
+        assert re.search(r"Certificate: (localhost|127.0.0.1, ::1): valid until \d{4}-\d\d-\d\d", status)
+
         assert "--token" in loadbalancer("status", "-k", env=env | {"LB_ADMIN_TOKEN": ""}).stderr
         assert "--url" in loadbalancer("status", "--url", f"http://localhost:{lb.port}").stderr
 
