@@ -4,46 +4,51 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import count, islice
 
-from loadbalancer.config.service_spec import ServiceVersion, format_worker_prefix
+from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, format_worker_prefix
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_health import has_per_replica_data, rank_for_keeping
-from loadbalancer.fleet.model.update_order import demands_stop_first, has_shared_storage
+from loadbalancer.fleet.model.update_order import demands_stop_first, has_shared_storage, list_declared_data
 
 
 def choose_versions(
-    current: ServiceVersion | None, new: ServiceVersion | None = None
+    current: ServiceVersion | None,
+    new: ServiceVersion | None = None,
+    persist: Collection[str] = (),
+    *,
+    adds_workers: bool = True,
 ) -> dict[str, ServiceVersion]:
     """Map each process type that should run to its version: `current` if that has the type, and otherwise
     `new`, which is being rolled out.
 
     If `new` removes one `stop-first` type and adds another, it may have renamed it. The two must not overlap,
     so the removed type is left out.
+
+    Args:
+        persist: The service's persistent paths.
+        adds_workers: Whether the types that `new` adds may start, other than `web`.
     """
-    versions = {
-        name: version
-        for version in (new, current)
-        if version is not None
-        for name in version.spec.process_types
-    }
-    if current and new and _list_own_stop_first_types(new, current):
-        for name in _list_own_stop_first_types(current, new):
-            versions.pop(name, None)
-    return versions
+    versions = dict.fromkeys(current.spec.process_types, current) if current else {}
+    if new is None:
+        return versions
+
+    kept = new.spec.process_types
+    added = [name for name in kept if name not in versions and (adds_workers or name == WEB)]
+    if any(_may_stop_first(new.spec, name, persist) for name in added):
+        versions = {
+            name: version
+            for name, version in versions.items()
+            if name in kept or not _may_stop_first(version.spec, name, persist)
+        }
+    return versions | dict.fromkeys(added, new)
 
 
-def _list_own_stop_first_types(version: ServiceVersion, other: ServiceVersion) -> list[str]:
-    """Return the process types that `version` has and `other` lacks, and that may have to stop first."""
-    spec = version.spec
-    return [
-        process.name
-        for process in spec.processes
-        if process.name not in other.spec.process_types
-        and (
-            demands_stop_first(spec, process.name)
-            or (process.replicas == 1 and has_shared_storage(spec.for_process(process.name)))
-        )
-    ]
+def _may_stop_first(spec: ServiceSpec, name: str, persist: Collection[str]) -> bool:
+    if demands_stop_first(spec, name):
+        return True
+    if (worker := spec.get_process(name)) is None:
+        return bool(list_declared_data(spec, persist, ()))
+    return worker.replicas == 1 and has_shared_storage(spec.for_process(name))
 
 
 @dataclass(slots=True)

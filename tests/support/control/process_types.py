@@ -40,3 +40,18 @@ def watch_overlap(world: ControlPlaneRig, process: str, peaks: list[int]) -> Non
         return container
 
     engine.create = record  # type: ignore[method-assign]
+
+
+def watch_containers(world: ControlPlaneRig) -> list[list[str]]:
+    """Return a list that receives the hostnames of all running containers whenever one is created."""
+    engine, seen = world.engines["shop"], []
+    create = engine.create
+
+    def record(*args: Any, **options: Any) -> Any:
+        others = [container.identity.hostname for container in engine.running.values()]
+        container = create(*args, **options)
+        seen.append([*others, container.identity.hostname])
+        return container
+
+    engine.create = record  # type: ignore[method-assign]
+    return seen

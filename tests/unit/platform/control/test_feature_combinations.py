@@ -20,7 +20,7 @@ from loadbalancer.telemetry.metrics import ServiceMetrics
 from loadbalancer.workers.messages import RotationUpdate
 from loadbalancer.workers.rotation_follower import RotationFollower
 from tests.support.control.external_servers import A, simulate_network
-from tests.support.control.process_types import process_table, running, start
+from tests.support.control.process_types import process_table, running, start, watch_containers
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend, service_table
 from tests.support.fleet.fakes import advance_time
 
@@ -38,21 +38,6 @@ def _procfile_without_web(monkeypatch: pytest.MonkeyPatch) -> None:
         return path
 
     monkeypatch.setattr(ServiceBackend, "copy_from_image", copy)
-
-
-def watch_containers(world: ControlPlaneRig) -> list[list[str]]:
-    """Return a list that receives the hostnames of all running containers whenever one is created."""
-    engine, seen = world.engines["shop"], []
-    create = engine.create
-
-    def record(*args: Any, **options: Any) -> Any:
-        others = [container.identity.hostname for container in engine.running.values()]
-        container = create(*args, **options)
-        seen.append([*others, container.identity.hostname])
-        return container
-
-    engine.create = record  # type: ignore[method-assign]
-    return seen
 
 
 @pytest.mark.parametrize(
