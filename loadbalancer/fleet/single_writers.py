@@ -46,8 +46,7 @@ def check_writer_count(replica_set: ReplicaSet, process: str, count: int) -> Non
 def make_second_writer_error(process: str, paths: Sequence[str], prefix: str = "") -> ConflictError:
     table = "" if process == WEB else f"process.{process}."
     problem = Problem(
-        f"{prefix}the only {process} replica has stop-first, and a second one could overwrite its data in "
-        + ", ".join(paths),
+        f"{prefix}a second {process} replica could overwrite the data of the first in {', '.join(paths)}",
         f'if the program supports several writers, set {table}update-order to "start-first"',
         f"otherwise keep {table}replicas at 1",
     )

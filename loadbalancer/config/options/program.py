@@ -120,8 +120,8 @@ class ProgramOptions(UpstreamOptions, StaticOptions, VersionOptions, ReplicaOpti
         description="With `start-first`, a replacement starts while the old replica still serves, and with "
         "`stop-first` only after it has stopped. Use `stop-first` if the two must not open the same data. "
         "By default, a single replica stops first if it has `persist` or a writable volume, or is a worker "
-        "that runs as a process. One with such data gets no second one if you set `stop-first`, or if its "
-        "service has no web process and no `start-first`.",
+        "that runs as a process. If you set `stop-first` for a single replica with such data, a second one "
+        "is refused. A service without a web process needs `start-first` for a second one.",
         examples=['update-order = "stop-first"'],
     )
 

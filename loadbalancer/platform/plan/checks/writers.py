@@ -29,20 +29,13 @@ from loadbalancer.platform.state.single_writers import list_single_writers
 
 
 def check_edit(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
-    """Raise `ConflictError` if an edit raises the count of a single writer, and keeps its `stop-first`."""
-    desired, options = edit.observed.desired, edit.entry.options
-    if edit.change is None or desired is None or desired.current_version is None:
+    """Raise `ConflictError` if an edit gives several replicas to a process type that must write alone."""
+    options = edit.entry.options
+    if edit.change is None:
         return ()
 
-    # A count from `scale` stays, unless `replicas` is edited.
-    counts = dict(desired.apply_worker_counts(edit.spec).worker_counts)
-    if options.target_concurrency:
-        counts[WEB] = options.min_replicas
-    elif options.replicas != desired.applied_replicas:
-        counts[WEB] = options.replicas
-
-    for process in list_single_writers(desired, desired.current_version.spec):
-        if counts.get(process, 1) <= 1 or process not in edit.spec.process_types:
+    for process, count in _count_replicas(edit).items():
+        if count <= 1 or process not in edit.spec.process_types or _may_share_data(edit, process):
             continue
 
         # Several replicas need `stop-first` to pass their anonymous volumes on, and do not share those.
@@ -51,6 +44,31 @@ def check_edit(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
         if paths and forbids_second_writer(edit.spec, process, options.start_first_types):
             raise make_second_writer_error(process, paths, f"{edit.name}: ")
     return ()
+
+
+def _count_replicas(edit: Edit) -> dict[str, int]:
+    """Return the replica count of each process type. One from `scale` stays, unless `replicas` is edited."""
+    desired, options = edit.observed.desired, edit.entry.options
+    if desired is None:
+        counts = {process.name: process.replicas for process in edit.spec.processes}
+    else:
+        counts = dict(desired.apply_worker_counts(edit.spec).worker_counts)
+
+    if options.target_concurrency:
+        counts[WEB] = options.min_replicas
+    elif desired is None or options.replicas != desired.applied_replicas:
+        counts[WEB] = options.replicas
+    return counts
+
+
+def _may_share_data(edit: Edit, process: str) -> bool:
+    """Return whether a process type was free to have several replicas before an edit."""
+    desired = edit.observed.desired
+    if desired and (version := desired.current_version) and process in version.spec.process_types:
+        return process not in list_single_writers(desired, version.spec)
+
+    # A type that does not run has no count to go by. A service with a web process is rarely a database.
+    return edit.spec.has_web
 
 
 def check_new_web_process(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
@@ -73,14 +91,16 @@ def _check_web_process(
     if WEB in old.process_types or WEB not in new.process_types:
         return
 
-    # A worker that the new version lacks also runs until the deployment is over.
     workers = old.process_types
     if workers and (paths := list_declared_data(new, persist, ())):
         text = (
-            f"a new web process would write to {', '.join(paths)} beside the process {', '.join(workers)}; "
-            "two database servers destroy such files"
+            f"a new web process would write to {', '.join(paths)}, where process.{workers[0]} has its data; "
+            "two database servers would corrupt it"
         )
-        remedy = f"if this is a database, leave out web, host and path, and edit process.{workers[0]}.command"
+        remedy = (
+            f"if this is a database, keep its command in process.{workers[0]}.command, and give the service "
+            "itself no command, host, path or web"
+        )
         yield Finding(Kind.SHARES_DATA, name, text, [remedy], cost="data")
 
 

@@ -7,8 +7,8 @@ import tomllib
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
-from tests.support.control.process_types import process_table, running, start, watch_overlap
-from tests.support.control.rig import service_table
+from tests.support.control.process_types import process_table, running, start, watch_containers, watch_overlap
+from tests.support.control.rig import FULL_CONSENT, service_table
 from tests.support.fleet.fakes import advance_time
 
 PROCESSES = pytest.mark.parametrize("process", ["web", "worker"])
@@ -228,7 +228,7 @@ async def test_higher_count_needs_another_order(world, process, way):
             world.lb.signal(signal.SIGHUP)
         await advance_time(5)
         message = await world.get_config_errors()
-    assert "a second one could overwrite its data in /data" in message
+    assert "could overwrite the data of the first in /data" in message
     assert running(world)[process, 1] == 1
 
     await deploy(world, shop(1, 2, process, update_order="start-first"))
@@ -311,6 +311,58 @@ async def test_edit_gives_a_database_no_second_server(world, edited, code):
 
     status, _ = await world.admin_request("PUT", "/lb/services", tomllib.loads(edited))
     assert (status, world.last_error_code) == (409, code)
+
+
+BLOG = service_table("blog", image="blog:1")
+
+
+@pytest.mark.parametrize(
+    ("earlier", "edited"),
+    [
+        ([""], database(2)),
+        ([database(), ""], database(2)),
+        ([database()], database(2).replace("process.server", "process.renamed")),
+    ],
+    ids=["new", "removed", "renamed"],
+)
+@pytest.mark.virtual_time
+async def test_type_that_does_not_run_gets_no_second_writer(world, earlier, edited):
+    await start(world, BLOG + earlier[0])
+    await deploy(world, *(BLOG + text for text in earlier[1:]))
+
+    status, _ = await world.admin_request("PUT", "/lb/services", tomllib.loads(BLOG + edited))
+    assert (status, world.last_error_code) == (409, ErrorCode.SINGLE_WRITER)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [database(2, update_order="start-first"), database(2, volume=[]), shop(1, 2, update_order="stop-first")],
+)
+@pytest.mark.virtual_time
+async def test_type_that_may_share_its_data_starts_with_several_replicas(world, text):
+    await start(world, BLOG)
+    await deploy(world, BLOG + text)
+    assert running(world).total() == 2
+
+
+@pytest.mark.parametrize("options", [{}, {"update_order": "stop-first", "volume": []}])
+@pytest.mark.parametrize("is_web_first", [True, False])
+@pytest.mark.parametrize("image", ["db:2", "bad"])
+@pytest.mark.virtual_time
+async def test_web_process_never_overlaps_the_worker_that_it_replaces(world, options, is_web_first, image):
+    texts = [shop(1, 1, **options).replace("shop:1", "db:1"), database(**options)]
+    old, new = texts if is_web_first else reversed(texts)
+    await start(world, old)
+    before, seen = running(world), watch_containers(world)
+
+    await deploy(world, new.replace("db:1", image))
+    if image != "bad":
+        assert running(world) == {("server" if is_web_first else "web", 2): 1}
+        await world.call("POST", f"/shop/rollback?consent={FULL_CONSENT}", {})
+        await world.settle()
+
+    assert running(world) == before
+    assert {len(names) for names in seen} == {1}
 
 
 @pytest.mark.virtual_time
