@@ -190,12 +190,24 @@ def check_shared_volumes(
                     f"volume of the service {entry.name}: {message}", code=ErrorCode.VOLUME_IN_USE
                 )
             yield Finding(Kind.SHARES_DATA, entry.name, message)
-        elif is_new and is_writable and others:
-            other = next((other.name for other in others if other.name in dropped), others[0].name)
-            if other in dropped:
-                remedy = Message("if you have renamed that service, first run: ", Command("down", [other]))
-            message = Message(f"the service {other} also writes to the volume {source}; ", remedy)
-            yield Finding(Kind.SHARES_DATA, entry.name, message, cost="data" if other in dropped else None)
+        elif is_new and is_writable:
+            yield from _check_second_writer(entry.name, source, others, dropped, remedy)
+
+
+def _check_second_writer(
+    name: str, source: str, others: Sequence[ServiceEntry], dropped: Collection[str], sharing_advice: str
+) -> Iterator[Finding]:
+    """Yield a question if another service of the same owner writes to a volume, and has not shared it."""
+    remedies = ["if this service needs data of its own, give its volume another name", sharing_advice]
+    if former := next((other.name for other in others if other.name in dropped), None):
+        remedies = [Message("if you have renamed that service, first run: ", Command("down", [former]))]
+
+    unshared = (other.name for other in others if source not in map(normpath, other.options.shared_volume))
+    if other := former or next(unshared, None):
+        text = (
+            f"the service {other} also writes to the volume {source}; two database servers would corrupt it"
+        )
+        yield Finding(Kind.SHARES_DATA, name, text, remedies, cost="data")
 
 
 def _reject_shared_seeding(name: str, data: ServiceData, services: Sequence[ServiceEntry]) -> None:

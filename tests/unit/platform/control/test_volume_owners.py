@@ -98,6 +98,25 @@ async def test_removing_a_renamed_service_ends_the_sharing(world: ControlPlaneRi
     assert list_marks(await up(world, "shop", "two", volume="data:/db")) == []
 
 
+@pytest.mark.parametrize(
+    ("first", "second", "marks"),
+    [
+        ({}, {}, [("shares_data", True)]),
+        ({"shared_volume": "data"}, {}, []),
+        ({}, {"shared_volume": "data"}, []),
+        ({}, {"volume": "data:/db:ro"}, []),
+    ],
+)
+@pytest.mark.virtual_time
+async def test_second_writer_in_one_project_needs_consent(world, first, second, marks):
+    await world.start("")
+    await up(world, "shop", "one", volume="data:/db", **first)
+
+    options = {"image": "two:1", "host": "two", "volume": "data:/db", **second}
+    body = {"services": {"two": {"options": options}}, "names": ["one", "two"]}
+    assert list_marks((await world.admin_request("PUT", "/lb/projects/shop?check=true", body))[1]) == marks
+
+
 def test_sharing_in_the_state_of_an_earlier_release_only_warns() -> None:
     shop, blog = (ServiceEntry(name=name, project=name, options={"volume": ["data:/db"]}) for name in "ab")
     owners = DesiredServiceList(wanted=(shop, blog)).find_volume_owners()
