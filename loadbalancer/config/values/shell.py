@@ -12,6 +12,7 @@ import shlex
 
 from loadbalancer.config.values.shell_syntax import (
     QUOTED,
+    ends_in_background,
     has_comment,
     has_several_lines,
     insert_exec,
@@ -19,6 +20,7 @@ from loadbalancer.config.values.shell_syntax import (
     join_lines,
     list_words,
     replace_words,
+    spell_out_redirections,
     split_lexemes,
 )
 
@@ -107,6 +109,8 @@ def add_shell(command: str, *, may_be_arguments: bool = False) -> str:
 
     if any(_QUERY.match(_mask(word).partition("://")[2]) for word in words if "\n" not in word):
         raise ValueError("has a URL with &, at which a shell would end it; put it in quotes")
+    if ends_in_background(text):
+        raise ValueError("ends with &, so its program would be stopped before it has finished; remove the &")
     if has_operator:
         shell = _SHELL_FOR_SCRIPT if has_several_lines(text) else _SHELL_FOR_LINE
         return f"{shell} {shlex.quote(_prepare_script(text))}"
@@ -154,7 +158,8 @@ def has_unclosed_quote(command: str) -> bool:
 
 def _prepare_script(text: str) -> str:
     # A backend expands its variables first, and would turn `$NAME$PORT` into `$NAME80`.
-    return insert_exec(re.sub(rf"\$([A-Za-z_]\w*)(?={REPLICA_VARIABLE.pattern})", r"${\1}", text))
+    text = re.sub(rf"\$([A-Za-z_]\w*)(?={REPLICA_VARIABLE.pattern})", r"${\1}", text)
+    return insert_exec(spell_out_redirections(text))
 
 
 def _mask(word: str) -> str:

@@ -30,6 +30,8 @@ _GAP_OR_WORD = re.compile(
 
 _COMMENT_OR_CONTINUATION = re.compile(r"(#[^\n]*)|\\\n")
 
+_ENDS_OF_WORD = frozenset({" ", "\n", "&&", "||", "<&", ">&", *";&|<>)"})
+
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=")
 _PROGRAM = re.compile(r"""[\w./~$"'][^<>]*""")
 _SHELL_WORD = re.compile(
@@ -40,7 +42,6 @@ _SHELL_WORD = re.compile(
     """,
     re.VERBOSE,
 )
-"""Matches the keywords and built-in commands of a shell, which `exec` cannot run."""
 
 
 def list_words(command: str) -> list[str]:
@@ -65,6 +66,11 @@ def split_lexemes(word: str) -> list[str]:
 def is_assignment(word: str) -> bool:
     """Return whether a shell would take a word for a variable assignment."""
     return _ASSIGNMENT.match(word) is not None
+
+
+def is_shell_word(word: str) -> bool:
+    """Return whether a word is a keyword or a built-in command of a shell, and thus no program."""
+    return _SHELL_WORD.fullmatch(word) is not None
 
 
 def join_lines(command: str) -> str:
@@ -102,6 +108,36 @@ def insert_exec(command: str) -> str:
     """
     position = _find_last_program(command)
     return command if position is None else f"{command[:position]}exec {command[position:]}"
+
+
+def ends_in_background(command: str) -> bool:
+    """Return whether a shell would exit without waiting for its last program."""
+    lexemes = [lexeme for lexeme, _ in _iter_lexemes(command) if lexeme != " "]
+    return lexemes[-1:] == ["&"]
+
+
+def spell_out_redirections(command: str) -> str:
+    """Replace Bash's `&> FILE` with `> FILE 2>&1`, and likewise `&>>`.
+
+    Debian's `sh` takes that `&` for the end of a command, and reports success without waiting for it.
+    """
+    edits: list[tuple[int, int, str]] = []
+    depth, has_file = 0, None
+    for lexeme, position in (*_iter_lexemes(command), (" ", len(command))):
+        if has_file and not depth and lexeme in _ENDS_OF_WORD:
+            edits.append((position, position, " 2>&1 "))
+            has_file = None
+
+        if has_file is not None:
+            depth += (lexeme == "(") - (lexeme == ")")
+            has_file = has_file or lexeme not in (" ", ">")
+        elif lexeme == "&" and command.startswith(">", position + 1):
+            edits.append((position, position + 1, " "))
+            depth, has_file = 0, False
+
+    for start, end, text in reversed(edits):
+        command = command[:start] + text + command[end:]
+    return command
 
 
 def _iter_lexemes(command: str) -> Iterator[tuple[str, int]]:
@@ -149,5 +185,5 @@ def _find_last_program(command: str) -> int | None:
 
     for position, word in words.items():
         if not is_assignment(word):
-            return position if _PROGRAM.fullmatch(word) and not _SHELL_WORD.fullmatch(word) else None
+            return position if _PROGRAM.fullmatch(word) and not is_shell_word(word) else None
     return None

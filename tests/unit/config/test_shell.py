@@ -135,6 +135,12 @@ def test_continued_command_needs_no_shell():
         ('app "$FOO$PORT"', True, "<f oo80>\n"),
         ("true\nfind a.log -exec app {} ;", True, "<a.log>\n"),
         ("for x in 1 2\ndo app $x\ndone", True, "<1>\n<2>\n"),
+        ("false &> /dev/null", False, ""),
+        ("app a&>log; app b &>> log && cat log", True, "<a>\n<b>\n"),
+        ("(sh -c 'echo e >&2' &> $(echo 'a b' | tr -d ' ').txt)\ncat ab.txt", True, "e\n"),
+        ("app 1&>log b&>>log; cat log", True, "<1><b>\n"),
+        ("app '&>' \"a &> b\" | cat", True, "<&>><a &> b>\n"),
+        ("app a & wait", True, "<a>\n"),
     ],
 )
 def test_script(run, command, succeeds, output):
@@ -162,9 +168,11 @@ def test_ambiguous_word_is_refused_without_being_named(command):
     [
         ("rm a # it's old\ncp don't", "unclosed quote"),
         ("# a", "a program"),
+        ("nohup a > log &", "remove the &"),
+        ("a\nb& # last\n", "remove the &"),
         ("a" * (MAX_COMMAND_LENGTH + 1), "longer"),
     ],
-    ids=["quote", "comment", "length"],
+    ids=["quote", "comment", "background", "last line", "length"],
 )
 def test_invalid_command_is_refused(command, problem):
     with pytest.raises(ValueError, match=problem):
