@@ -7,7 +7,7 @@ from itertools import takewhile
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.problems import join_output, split_output
-from loadbalancer.config.values.command_line import format_assignment_hint, mask_program
+from loadbalancer.config.values.command_line import format_program_hint, mask_program
 from loadbalancer.config.values.validators import format_memory
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
@@ -163,7 +163,7 @@ def append_log_tail(description: str, log_tail: str, option: str = "--command") 
     if failed := _EXEC_FAILURE_PATTERN.search(log_tail):
         return Reason(
             f"{description}: the program '{failed[1]}' cannot run ({failed[2].strip().lower()}): "
-            f"see {option}{format_assignment_hint(failed[1])}",
+            f"see {option}{format_program_hint(failed[1])}",
             ErrorCode.COMMAND_NOT_EXECUTABLE,
         )
     reason = Reason.from_source(description)

@@ -81,4 +81,6 @@ def test_special_space_in_a_command_gets_a_notice(command, has_notice):
 def test_missing_program_with_a_special_space_is_explained():
     assert SPECIAL_SPACE_PROBLEM in format_program_hint("python3\u00a0app.py")
     assert "assignment" in format_program_hint("TITLE=A\u00a0B")
+    assert "leave it out" in format_program_hint("exec")
+    assert "sh -c" in format_program_hint("source")
     assert not format_program_hint("python3")
