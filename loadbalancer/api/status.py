@@ -38,9 +38,10 @@ class ServiceState(TypedDict):
 
 
 class ProjectOrigin(TypedDict):
-    """Where `up` ran. The server only stores it. Every value but the name of the `file` is a hash."""
+    """Where `up` ran. Every value but the names of the `file` and the `destination` is a hash."""
 
     file: str
+    destination: NotRequired[str]
     checkout: str
     repository: list[str]
     commits: list[str]
@@ -169,6 +170,8 @@ class ServiceSummary(TypedDict):
     """The Git commit of `version`, if it is known."""
     project: str | None
     """The project whose `up` has configured the service."""
+    destination: str
+    """The `--destination` of that `up`, or an empty string."""
     drift_advice: list[str]
     """Sentences that explain `drift` and say what to do, with commands in backticks."""
     deploying: int | None

@@ -317,6 +317,7 @@ def add_deployment_endpoints(app: Quart, control: Control) -> None:
                 ),
                 drift=drift,
                 project=current_controller().project or None,
+                destination=control.desired.destinations.get(current_controller().published.name, ""),
                 held_controls=service.desired.list_kept_controls(),
             )
         )

@@ -101,6 +101,7 @@ def serialize_service(service: ServiceSummary) -> status.ServiceSummary:
         "cron": list(service.cron),
         "commit": service.commit,
         "project": service.project,
+        "destination": service.destination,
         "drift_advice": list(service.drift_advice),
         "deploying": service.deploying,
         "urls": list(service.urls),

@@ -24,7 +24,7 @@ from loadbalancer.api.advice import advise_on_drift
 from loadbalancer.api.commands import list_commands
 from loadbalancer.api.defaults import get_state_folder
 from loadbalancer.api.deployments import PageCheckList
-from loadbalancer.api.destinations import add_destination, infer_destinations
+from loadbalancer.api.destinations import add_destination
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.replicas import UsageReport
 from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
@@ -191,10 +191,7 @@ async def build_status_report(
     diagnoses = await asyncio.gather(
         *(start_task(controller.sampler.monitor.diagnose_with_output()) for controller in controllers)
     )
-    projects = {
-        controller.published.name: controller.project for controller in controllers if controller.project
-    }
-    destinations = infer_destinations(projects)
+    destinations = control.desired.destinations
     rows = await _summarize_services(controllers, diagnoses, certificates, destinations, file)
 
     # The playground exists only beside a single service.
@@ -307,13 +304,14 @@ async def _add_drift(
     drift = await service.find_drift(TAG_CACHE_SECONDS)
     drift += await service.history.find_folder_drift(service.desired.current_version, FOLDER_CACHE_SECONDS)
     sentences = advise_on_drift(service.name, drift, is_project=bool(row.project), file=file)
-    advice = [add_destination(sentence, destinations.get(row.service)) for sentence in sentences]
+    destination = destinations.get(row.service, "")
+    advice = [add_destination(sentence, destination) for sentence in sentences]
 
     # A deployment is about to remove the difference, and a failed one is a problem with advice of its own.
     has_failed = find_failed_change(service.desired) and not find_outdated_failure(service.desired)
     if row.deploying is not None or has_failed:
         advice = []
-    return replace(row, drift=tuple(drift), drift_advice=tuple(advice))
+    return replace(row, drift=tuple(drift), drift_advice=tuple(advice), destination=destination)
 
 
 def _get_replica_traffic() -> dict[str, TrafficStats]:

@@ -358,6 +358,12 @@ class DesiredServiceList(StoredState):
             if project
         }
 
+    @property
+    def destinations(self) -> dict[str, str]:
+        """The `--destination` of each service that has a project, or an empty string, by service name."""
+        projects = set(self.projects.values())
+        return {name: _find_destination(name, owner, projects) for name, owner in self.owners.items()}
+
     def list_names(self) -> list[str]:
         """Return the names of all services that may have a saved state, including the retired ones."""
         return [*index_by_name((*self.services, *self.wanted)), *self.retired]
@@ -519,6 +525,16 @@ class DesiredServiceList(StoredState):
                 f"no versions are stored for the service '{name}'; removed services: {retired}",
                 code=ErrorCode.UNKNOWN_SERVICE,
             )
+
+
+def _find_destination(service: str, owner: ServiceOwner, projects: Collection[str]) -> str:
+    if (origin := owner["origin"]) and "destination" in origin:
+        return origin["destination"]
+
+    # An origin from before 2.0 has none, but names such as `web-staging` of `shop.staging` show it.
+    # A directory `example.com` gives such names too, so the project without the suffix must also exist.
+    production, _, suffix = owner["project"].rpartition(".")
+    return suffix if production and production in projects and service.endswith(f"-{suffix}") else ""
 
 
 def _select_retired_options(entry: ServiceEntry) -> ServiceOptions:

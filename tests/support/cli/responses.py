@@ -66,6 +66,7 @@ def make_summary(service: str, **fields: Any) -> Any:
         "cron": [],
         "commit": None,
         "project": None,
+        "destination": "",
         "drift_advice": [],
         "deploying": None,
         "urls": [],
@@ -123,6 +124,7 @@ def make_history(*versions: Any, **fields: Any) -> Any:
         "last_change": {"started_at": None},
         "drift": [],
         "project": None,
+        "destination": "",
         "held_controls": [],
         **fields,
     }

@@ -8,13 +8,14 @@ import click
 import pytest
 
 from loadbalancer.api.commands import Command, Message
-from loadbalancer.api.destinations import add_destination, infer_destinations
+from loadbalancer.api.destinations import add_destination
 from loadbalancer.api.problems import Remedies, Remedy
 from loadbalancer.cli.client.response import AdminResponse, extract_message
 from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.follow.deploy_progress import describe_drift
 from loadbalancer.cli.output.hints import CommandTarget, complete_commands, set_target
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry
 
 STAGING = CommandTarget(destination="test", has_project=True)
 
@@ -94,8 +95,18 @@ def test_command_is_meant_for_the_first_service():
         ("example-com", "example.com", ""),
     ],
 )
-def test_destination_is_the_suffix_of_both_names(service, project, destination):
-    assert infer_destinations({"shop": "shop", "own": "", service: project})[service] == destination
+def test_destination_of_an_earlier_release_is_the_suffix_of_both_names(service, project, destination):
+    projects = {"shop": "shop", "own": "", service: project}
+    state = DesiredServiceList(wanted=[ServiceEntry(name=name, project=projects[name]) for name in projects])
+    assert state.destinations[service] == destination
+
+
+@pytest.mark.parametrize(("project", "destination"), [("preview", "test"), ("shop.test", "")])
+def test_stored_destination_counts_whatever_the_names(project, destination):
+    origin = {"file": "lb.toml", "checkout": "", "repository": [], "commits": [], "hosts": []}
+    entry = ServiceEntry(name="web-test", project=project, origin=origin | {"destination": destination})
+    state = DesiredServiceList(wanted=[ServiceEntry(name="shop", project="shop"), entry])
+    assert state.destinations["web-test"] == destination
 
 
 def test_only_an_up_without_a_destination_gets_one():

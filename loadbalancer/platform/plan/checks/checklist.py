@@ -3,7 +3,7 @@
 from collections.abc import Callable, Generator, Iterable, Mapping
 from dataclasses import replace
 
-from loadbalancer.api.destinations import add_destination, infer_destinations
+from loadbalancer.api.destinations import add_destination
 from loadbalancer.api.findings import Finding
 from loadbalancer.platform.plan.change import ChangePlan, Edit, Removal, Trigger
 from loadbalancer.platform.plan.checks import (
@@ -110,7 +110,7 @@ def check_plan(plan: ChangePlan, facts: Facts) -> Generator[None, None, ChangePl
                 findings += part
                 yield
 
-    destinations = infer_destinations(plan.state.projects) if findings else {}
+    destinations = plan.state.destinations if findings else {}
     return replace(plan, findings=[_name_destination(finding, destinations) for finding in findings])
 
 
