@@ -17,6 +17,7 @@ from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.inspector import Lines
 from loadbalancer.fleet.model.output_feed import NANOSECONDS_PER_SECOND
 from loadbalancer.platform.endpoints.context import current_service
+from loadbalancer.platform.jobs.runner import JobKind
 from loadbalancer.platform.logs.chunks import OutputFilter, OutputKind
 from loadbalancer.platform.service.core import Service
 from loadbalancer.util.clock_and_random import wall_time
@@ -85,7 +86,10 @@ def add_log_endpoints(app: Quart) -> None:
 
         if query.hostname is not None and not await _is_replica_or_job(service, query.hostname):
             raise UnknownReplicaError(query.hostname)
-        if query.process is not None and not await output.is_known(OutputFilter(process=query.process)):
+
+        # A job's kind is valid before it has printed anything.
+        is_job = query.process in set(JobKind)
+        if query.process and not (is_job or await output.is_known(OutputFilter(process=query.process))):
             service.pool.check_process(query.process)
 
         is_range = query.since is not None or query.version is not None

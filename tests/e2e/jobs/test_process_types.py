@@ -56,6 +56,9 @@ def test_application_is_scaled_deployed_and_rolled_back(tmp_path: Path) -> None:
             rows = loadbalancer("status", *url).stdout.splitlines()
             return sorted(tuple(row.split("\t")[:3]) for row in rows)
 
+        assert loadbalancer("logs", "shop.cron", *url).returncode == 0
+        assert loadbalancer("logs", "shop.corn", *url).error_code is ErrorCode.UNKNOWN_PROCESS_TYPE
+
         mistyped = loadbalancer("scale", "shop=2", "shop.nosuch=2", *url)
         assert (mistyped.error_code, lb.members()) == (ErrorCode.UNKNOWN_PROCESS_TYPE, ["shop-1"])
         assert loadbalancer("scale", "shop=0", "shop.mail=2", *url).returncode == 0
