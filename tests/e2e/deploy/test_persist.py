@@ -188,6 +188,20 @@ def test_up_after_down_asks_before_it_leaves_data_behind(tmp_path: Path) -> None
         assert (get(lb, "/").json, list_uploads(lb)) == ([7], [7])
 
 
+def test_worker_starts_after_the_web_process_that_it_replaces(tmp_path):
+    locking = "import fcntl; lock = open('media/lock', 'w'); fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)"
+    web = f"{TABLE}{PERSIST}\n"
+    worker = re.sub(r"(?m)^host = .*\n", "", web).replace("\ncommand", "\nprocess.server.command")
+    write_files(tmp_path, {"media/.keep": ""})
+
+    with LoadBalancer(replicas=1) as lb:
+        write_files(tmp_path, {"app.py": f"{locking}\n{APP.replace('MODE', 'wal')}", "lb.toml": web})
+        assert_succeeds(run_in(tmp_path, lb, "up"))
+
+        write_files(tmp_path, {"app.py": f"{locking}\nimport time; time.sleep(600)", "lb.toml": worker})
+        assert_succeeds(run_in(tmp_path, lb, "up", "--yes"))
+
+
 def test_every_command_names_the_files_that_it_leaves_behind(tmp_path: Path) -> None:
     options = 'persist = ["media"]'
     with LoadBalancer(replicas=1) as lb:

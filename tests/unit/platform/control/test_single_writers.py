@@ -8,7 +8,7 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from tests.support.control.process_types import process_table, running, start, watch_containers, watch_overlap
-from tests.support.control.rig import FULL_CONSENT, service_table
+from tests.support.control.rig import FULL_CONSENT, ServiceBackend, service_table
 from tests.support.fleet.fakes import advance_time
 
 PROCESSES = pytest.mark.parametrize("process", ["web", "worker"])
@@ -345,6 +345,19 @@ async def test_type_that_may_share_its_data_starts_with_several_replicas(world, 
     assert running(world).total() == 2
 
 
+@pytest.fixture
+def _slow_storage(monkeypatch):
+    """Web replicas leave only once that is saved, whereas workers are added at once."""
+    write_state = ServiceBackend.write_state
+
+    async def write_slowly(backend, text):
+        await asyncio.sleep(0.5)
+        await write_state(backend, text)
+
+    monkeypatch.setattr(ServiceBackend, "write_state", write_slowly)
+
+
+@pytest.mark.usefixtures("_slow_storage")
 @pytest.mark.parametrize("options", [{}, {"update_order": "stop-first", "volume": []}])
 @pytest.mark.parametrize("is_web_first", [True, False])
 @pytest.mark.parametrize("image", ["db:2", "bad"])
