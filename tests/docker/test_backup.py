@@ -92,6 +92,19 @@ def test_restores_images_and_volumes(fleet: str, tmp_path: Path) -> None:
     docker("volume", "rm", *manifest.data)
 
 
+def test_failed_change_does_not_run_on_the_restored_data(fleet, tmp_path):
+    file, project = str(tmp_path / "backup.tar"), tmp_path / "shop"
+    with run_fleet(f"{fleet}-old") as old:
+        deploy(old, project, fleet, 1)
+        write_files(project, {"Dockerfile": f'{DOCKERFILE}CMD ["false"]'})
+        assert run_in(project, old, "up").returncode == 1
+        assert_succeeds(loadbalancer("backup", file, "--no-data", "--url", url_of(old)))
+
+    with run_fleet(f"{fleet}-new") as new:
+        assert_succeeds(loadbalancer("restore", file, "--yes", "--url", url_of(new)))
+        assert describe(new, "versions", fleet)["deployments"][0]["version"] == 2
+
+
 NOTES_DOCKERFILE = """
 FROM python:3.15-slim
 RUN install -d -o 1234 -g 1235 -m 750 /data
