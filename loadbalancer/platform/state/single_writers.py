@@ -13,17 +13,18 @@ from loadbalancer.platform.state.deployment import Deployment
 
 def list_single_writers(desired: DesiredConfiguration, spec: ServiceSpec) -> list[str]:
     """Return the process types that the current version, which has `spec`, runs alone with `stop-first`."""
-    counts = _read_counts(desired.config or ServiceConfig(spec=spec)) | desired.worker_counts
+    web_count = len(desired.members) + len(desired.surplus_members)
+    running = {} if desired.is_removed else desired.worker_counts | {WEB: web_count}
 
-    # After `down`, only the configuration tells how many replicas there were.
-    if not desired.is_removed:
-        counts[WEB] = len(desired.members) + len(desired.surplus_members)
+    # After `down` or `scale 0`, only the configuration tells how many replicas there were.
+    configured = _read_counts(desired.config or ServiceConfig(spec=spec))
 
     start_first = desired.config.start_first if desired.config else ()
     return [
         name
         for name in spec.process_types
-        if counts.get(name, 1) == 1 and forbids_second_writer(spec, name, start_first)
+        if (running.get(name) or configured.get(name, 1)) <= 1
+        and forbids_second_writer(spec, name, start_first)
     ]
 
 

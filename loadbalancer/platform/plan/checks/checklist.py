@@ -75,7 +75,7 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     # The replicas that a change replaces, removes or adds
     (_once(replicas.check_written_files), _ALL),
     (_each_edit(writers.check_edit), _ALL),
-    (_each_edit(writers.check_new_web_process), _ALL),
+    (_each_edit(writers.check_new_types), _ALL),
     (_each_edit(replicas.check_edit), _ALL),
     (_once(writers.check_scaling), _ALL),
     # Another version without an edit
@@ -84,7 +84,7 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_each_switch(volumes.check_switch), _ALL),
     (_each_switch(folders.check_switch), _ALL),
     (_each_switch(replicas.check_switch), _ALL),
-    (_each_switch(writers.check_deployed_web_process), {Trigger.DEPLOY}),
+    (_each_switch(writers.check_deployed_types), {Trigger.DEPLOY}),
     (_once(access.check_deployment), {Trigger.DEPLOY}),
     (_each_switch(access.check_rollback), {Trigger.ROLLBACK}),
     (_each_switch(writers.check_rollback), {Trigger.ROLLBACK}),

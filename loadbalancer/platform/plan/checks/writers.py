@@ -11,6 +11,7 @@ from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.config.procfile import lacks_web_line
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.values.mounts import list_data_mounts, list_writable_targets
 from loadbalancer.errors import ConflictError
@@ -25,25 +26,33 @@ from loadbalancer.fleet.single_writers import check_writer_count, make_second_wr
 from loadbalancer.platform.plan.change import ChangePlan, Edit
 from loadbalancer.platform.plan.facts import Switch
 from loadbalancer.platform.state.desired import DesiredService
-from loadbalancer.platform.state.single_writers import list_single_writers
+from loadbalancer.platform.state.single_writers import list_single_writers, list_types_with_data
 
 
 def check_edit(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
     """Raise `ConflictError` if an edit gives several replicas to a process type that must write alone."""
-    options = edit.entry.options
     if edit.change is None:
         return ()
 
+    desired, options, spec = edit.observed.desired, edit.entry.options, _predict_spec(edit)
     for process, count in _count_replicas(edit).items():
-        if count <= 1 or process not in edit.spec.process_types or _may_share_data(edit, process):
+        if count <= 1 or process not in spec.process_types or _may_keep_sharing(desired, spec, process):
             continue
 
         # Several replicas need `stop-first` to pass their anonymous volumes on, and do not share those.
-        mounts = list_data_mounts(edit.spec.for_process(process).all_volumes)
+        mounts = list_data_mounts(spec.for_process(process).all_volumes)
         paths = [*options.persist, *list_writable_targets(mounts)]
-        if paths and forbids_second_writer(edit.spec, process, options.start_first_types):
+        if paths and forbids_second_writer(spec, process, options.start_first_types):
             raise make_second_writer_error(process, paths, f"{edit.name}: ")
     return ()
+
+
+def _predict_spec(edit: Edit) -> ServiceSpec:
+    """Return the configured spec, without a web process if that is left to a Procfile that has had none."""
+    running = get_spec(edit.observed.desired.current_version if edit.observed.desired else None)
+    if edit.spec.procfile and not edit.spec.command and lacks_web_line(running):
+        return edit.spec.model_copy(update={"has_web": False})
+    return edit.spec
 
 
 def _count_replicas(edit: Edit) -> dict[str, int]:
@@ -61,45 +70,64 @@ def _count_replicas(edit: Edit) -> dict[str, int]:
     return counts
 
 
-def _may_share_data(edit: Edit, process: str) -> bool:
-    """Return whether a process type was free to have several replicas before an edit."""
-    desired = edit.observed.desired
-    if desired and (version := desired.current_version) and process in version.spec.process_types:
-        return process not in list_single_writers(desired, version.spec)
+def _may_keep_sharing(desired: DesiredService | None, spec: ServiceSpec, process: str) -> bool:
+    """Return whether the replicas of a process type may share data in `spec`, whatever its `update-order`."""
+    if desired and (version := desired.current_version):
+        if process in list_single_writers(desired, version.spec):
+            return False
+        if process in list_types_with_data(desired, version.spec):
+            return True
 
-    # A type that does not run has no count to go by. A service with a web process is rarely a database.
-    return edit.spec.has_web
+    # The type or its data is new. A service with a web process is rarely a database.
+    return spec.has_web
 
 
-def check_new_web_process(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
+def check_new_types(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     if (desired := edit.observed.desired) and (version := desired.current_version):
-        yield from _check_web_process(edit.name, version.spec, edit.spec, edit.entry.options.persist)
+        options = edit.entry.options
+        yield from _check_added_types(
+            edit.name, version.spec, _predict_spec(edit), options.persist, options.start_first_types
+        )
 
 
-def check_deployed_web_process(switch: Switch) -> Iterator[Finding]:
-    persist = switch.service.replica_set.options.persistent_paths
-    yield from _check_web_process(switch.name, switch.service.spec, switch.target.spec, persist)
+def check_deployed_types(switch: Switch) -> Iterator[Finding]:
+    options = switch.service.replica_set.options
+    yield from _check_added_types(
+        switch.name, switch.service.spec, switch.target.spec, options.persistent_paths, options.start_first
+    )
 
 
-def _check_web_process(
-    name: str, old: ServiceSpec, new: ServiceSpec, persist: Collection[str]
+def _check_added_types(
+    name: str, old: ServiceSpec, new: ServiceSpec, persist: Collection[str], start_first: Collection[str]
 ) -> Iterator[Finding]:
-    """Yield a question if a first web process would open the data of a worker.
+    """Yield a question if a further process type would open the data of a service without a web process.
 
     In a database's table, a key such as `command` or `host` starts the image's server a second time.
     """
-    if WEB in old.process_types or WEB not in new.process_types:
+    if old.has_web or not old.processes:
         return
 
-    workers = old.process_types
-    if workers and (paths := list_declared_data(new, persist, ())):
+    first = old.processes[0].name
+    is_renamed = not set(old.process_types) & set(new.process_types)
+    for process in new.process_types:
+        paths = list_declared_data(new.for_process(process), persist, ())
+        if process in old.process_types or not paths:
+            continue
+
+        # Even in a worker's place, a web process may get several replicas.
+        if process == WEB:
+            remedy = (
+                f"if this is a database, keep its command in process.{first}.command, and give the service "
+                "itself no command, host, path or web"
+            )
+        elif is_renamed or not {WEB, process}.isdisjoint(start_first):
+            continue
+        else:
+            remedy = 'if the data allows several writers, set update-order to "start-first"'
+
         text = (
-            f"a new web process would write to {', '.join(paths)}, where process.{workers[0]} has its data; "
+            f"a new {process} process would write to {', '.join(paths)}, where process.{first} has its data; "
             "two database servers would corrupt it"
-        )
-        remedy = (
-            f"if this is a database, keep its command in process.{workers[0]}.command, and give the service "
-            "itself no command, host, path or web"
         )
         yield Finding(Kind.SHARES_DATA, name, text, [remedy], cost="data")
 

@@ -61,6 +61,21 @@ async def test_renamed_stop_first_type_never_overlaps(
     assert max(sum(name != "shop-1" for name in names) for names in seen) == 1
 
 
+@pytest.mark.usefixtures("_procfile_without_web")
+@pytest.mark.virtual_time
+async def test_procfile_without_web_gets_no_second_writer(world):
+    text = service_table("shop", procfile="Procfile", volume="data:/data")
+    await world.start(text)
+    await world.settle()
+    (process, _), *_ = running(world)
+
+    edited = f"{text}[service.shop.process.{process}]\nreplicas = 2\n"
+    await world.admin_request("PUT", "/lb/services", tomllib.loads(edited))
+    assert world.last_error_code is ErrorCode.SINGLE_WRITER
+
+    await world.call("PUT", "", tomllib.loads(text + "response-timeout = 90\n"))
+
+
 @pytest.mark.virtual_time
 async def test_stop_first_replicas_are_replaced_in_turn_across_a_kill(world: ControlPlaneRig) -> None:
     await start(world, service_table("shop", replicas=3, update_order="stop-first"))

@@ -303,6 +303,7 @@ async def test_database_gets_no_second_server(world, options, status):
         (database(command="serve --verbose"), ErrorCode.CONFIRMATION_REQUIRED),
         (service_table("shop", image="db:1", volume="data:/data"), ErrorCode.CONFIRMATION_REQUIRED),
         (database(web=True, update_order="stop-first"), ErrorCode.CONFIRMATION_REQUIRED),
+        (database() + process_table("copy"), ErrorCode.CONFIRMATION_REQUIRED),
     ],
 )
 @pytest.mark.virtual_time
@@ -311,6 +312,35 @@ async def test_edit_gives_a_database_no_second_server(world, edited, code):
 
     status, _ = await world.admin_request("PUT", "/lb/services", tomllib.loads(edited))
     assert (status, world.last_error_code) == (409, code)
+
+
+@pytest.mark.parametrize(
+    "edited",
+    [
+        database().replace("process.server", "process.renamed"),
+        database(update_order="start-first") + process_table("other"),
+    ],
+)
+@pytest.mark.virtual_time
+async def test_renamed_or_permitted_type_needs_no_consent(world, edited):
+    await start(world, database())
+    await world.call("PUT", "", tomllib.loads(edited))
+
+
+@pytest.mark.virtual_time
+async def test_database_that_was_scaled_to_zero_returns_with_one_server(world):
+    await start(world, database())
+    await scale(world, "server", 0)
+
+    status, _ = await world.admin_request("PUT", "/lb/services", tomllib.loads(database(2)))
+    assert (status, world.last_error_code) == (409, ErrorCode.SINGLE_WRITER)
+
+
+@pytest.mark.virtual_time
+async def test_workers_that_already_share_their_data_keep_deploying(world):
+    await start(world, database(3, update_order="start-first"))
+    await deploy(world, database(3), database(4))
+    assert running(world).total() == 4
 
 
 BLOG = service_table("blog", image="blog:1")
@@ -322,8 +352,10 @@ BLOG = service_table("blog", image="blog:1")
         ([""], database(2)),
         ([database(), ""], database(2)),
         ([database()], database(2).replace("process.server", "process.renamed")),
+        ([database(0)], database(2)),
+        ([database(2, volume=[])], database(2)),
     ],
-    ids=["new", "removed", "renamed"],
+    ids=["new", "removed", "renamed", "stopped", "new data"],
 )
 @pytest.mark.virtual_time
 async def test_type_that_does_not_run_gets_no_second_writer(world, earlier, edited):
