@@ -28,8 +28,8 @@ NO_SHELL_PROBLEM = (
 
 _JOINED_LINES_PROBLEM = (
     "has several lines, which run as a single command, because an earlier release has stored it without a "
-    "shell; after `up`, `apply` or an edit, each line runs on its own, so end a continued line with a "
-    "backslash"
+    "shell; after `up`, `apply` or an edit, each line runs on its own, which needs no fix unless a line "
+    "continues; end such a line with a backslash"
 )
 
 _COMMENT_PROBLEM = (

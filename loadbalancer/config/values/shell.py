@@ -103,14 +103,16 @@ def add_shell(command: str, *, may_be_arguments: bool = False) -> str:
     if not (words := list_words(text)):
         raise ValueError("must name a program")
 
+    # A stored command already has its shell.
+    if ends_in_background(shlex.split(words[-1])[0] if _is_one_script(words) else text):
+        raise ValueError("ends with &, so its program would be stopped before it has finished; remove the &")
+
     has_operator = _has_operator(words) or (is_assignment(words[0]) and not may_be_arguments)
     if not (has_operator or needs_shell(text)):
         return command if text.split() == command.split() else text
 
     if any(_QUERY.match(_mask(word).partition("://")[2]) for word in words if "\n" not in word):
         raise ValueError("has a URL with &, at which a shell would end it; put it in quotes")
-    if ends_in_background(text):
-        raise ValueError("ends with &, so its program would be stopped before it has finished; remove the &")
     if has_operator:
         shell = _SHELL_FOR_SCRIPT if has_several_lines(text) else _SHELL_FOR_LINE
         return f"{shell} {shlex.quote(_prepare_script(text))}"
@@ -154,6 +156,10 @@ def has_shell_comment(command: str) -> bool:
 
 def has_unclosed_quote(command: str) -> bool:
     return any(lexeme in ("'", '"') for word in list_words(command) for lexeme in split_lexemes(word))
+
+
+def _is_one_script(words: list[str]) -> bool:
+    return words[:-1] in (["/bin/sh", "-c"], ["sh", "-c"])
 
 
 def _prepare_script(text: str) -> str:

@@ -170,9 +170,10 @@ def test_ambiguous_word_is_refused_without_being_named(command):
         ("# a", "a program"),
         ("nohup a > log &", "remove the &"),
         ("a\nb& # last\n", "remove the &"),
+        ("/bin/sh -c 'a &'", "remove the &"),
         ("a" * (MAX_COMMAND_LENGTH + 1), "longer"),
     ],
-    ids=["quote", "comment", "background", "last line", "length"],
+    ids=["quote", "comment", "background", "last line", "stored", "length"],
 )
 def test_invalid_command_is_refused(command, problem):
     with pytest.raises(ValueError, match=problem):
