@@ -161,11 +161,14 @@ def append_log_tail(description: str, log_tail: str, option: str = "--command") 
         option: The option that sets the command, named if the command cannot be executed.
     """
     if failed := _EXEC_FAILURE_PATTERN.search(log_tail):
-        return Reason(
-            f"{description}: the program '{failed[1]}' cannot run ({failed[2].strip().lower()}): "
-            f"see {option}{format_program_hint(failed[1])}",
-            ErrorCode.COMMAND_NOT_EXECUTABLE,
-        )
+        cause = failed[2].strip().lower()
+        summary = f"{description}: the program '{failed[1]}' cannot run ({cause}): see {option}"
+        reason = Reason(summary, ErrorCode.COMMAND_NOT_EXECUTABLE)
+
+        # As a remedy, a known mistake takes the place of the advice to install the program.
+        mistake = format_program_hint(failed[1]).removeprefix("; ")
+        return reason.advise(mistake) if mistake else reason
+
     reason = Reason.from_source(description)
     return Reason(reason.summary, reason.code, log_tail or reason.output, reason.detail, reason.exit_status)
 

@@ -60,7 +60,6 @@ _HINTS = (
         "code or in --command",
         pattern=r"no module named|cannot find (module|package)|could not import",
     ),
-    _Hint("correct the command", pattern=r"only a shell has"),
     _Hint(
         "a program is missing: install it in the build or on the server, or correct the command "
         "(one from package.json needs `npx` before its name)",
