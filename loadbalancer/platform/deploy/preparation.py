@@ -26,7 +26,7 @@ from loadbalancer.config.services import is_sample
 from loadbalancer.config.static_data import UPLOADS_ADVICE, is_persistent
 from loadbalancer.config.values.shell import add_shell
 from loadbalancer.config.values.types import parse_weights
-from loadbalancer.errors import BackendError, BadRequestError
+from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.fleet.model.backend import FullBackend, resolve_version
 from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
@@ -54,6 +54,7 @@ from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.effective_config import EffectiveConfig
 from loadbalancer.platform.state.shared_replicas import inherit_replicas
+from loadbalancer.platform.state.single_writers import START_FIRST_ADVICE, describe_added_writers
 from loadbalancer.util.waiting import wait_for_first
 
 MAX_OUTPUT_LINES = 200
@@ -184,6 +185,7 @@ class VersionPreparation:
         await wait_for_first(self.cancelled, work=self._resolve(carried.version, base))
         new = self.resolved or carried.version
         _reject_lost_web_line(new, desired)
+        _reject_added_writer_line(new, desired, config)
         await self._reject_shell_as_arguments(new.spec, config, before)
         await self._obtain_certificates(new, desired)
 
@@ -444,6 +446,21 @@ def _reject_lost_web_line(new: ServiceVersion, desired: DesiredService) -> None:
             Remedy("if the service needs no web process, set", "web = false"),
         )
         raise BadRequestError(problem, code=ErrorCode.WEB_PROCESS_AT_RISK)
+
+
+def _reject_added_writer_line(new: ServiceVersion, desired: DesiredService, config: EffectiveConfig) -> None:
+    """Raise `ConflictError` if the Procfile adds a process type for which a table would need consent."""
+    if new.number in desired.served:
+        return
+
+    running = get_spec(desired.expected_version)
+    risks = describe_added_writers(running, new.spec, config.data.persist, config.stored.start_first)
+    for process, _ in new.spec.procfile_commands:
+        if process in risks:
+            remedy = "otherwise, remove its line from the Procfile"
+            raise ConflictError(
+                Problem(risks[process], START_FIRST_ADVICE, remedy), code=ErrorCode.SINGLE_WRITER
+            )
 
 
 def _reject_persistent_static(spec: ServiceSpec, persist: Sequence[str]) -> None:

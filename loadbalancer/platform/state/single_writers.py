@@ -4,11 +4,16 @@ A deployment that raises such a count may bring the very code that lets several 
 rollback keeps the count, so the old version is marked, and `plan.checks.writers` keeps it from multiplying.
 """
 
+from collections.abc import Collection
+
+from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.fleet.model.update_order import forbids_second_writer, list_declared_data
 from loadbalancer.platform.state.configuration import DesiredConfiguration
 from loadbalancer.platform.state.deployment import Deployment
+
+START_FIRST_ADVICE = 'if the data allows several writers, set update-order to "start-first"'
 
 
 def list_single_writers(desired: DesiredConfiguration, spec: ServiceSpec) -> list[str]:
@@ -32,6 +37,29 @@ def list_types_with_data(desired: DesiredConfiguration, spec: ServiceSpec) -> li
     """Return the process types that write to declared data. A later version may let `scale` multiply them."""
     persist = desired.config.data.persist if desired.config else ()
     return [name for name in spec.process_types if list_declared_data(spec.for_process(name), persist, ())]
+
+
+def describe_added_writers(
+    old: ServiceSpec, new: ServiceSpec, persist: Collection[str], start_first: Collection[str]
+) -> dict[str, str]:
+    """Return the risk of each process type that `new` adds on the data of a service without a web process."""
+    if old.has_web or not old.processes:
+        return {}
+
+    # A renamed worker starts after its predecessor has stopped, but a web process may get several replicas.
+    # Until the new Procfile has been read, its types only seem to be gone.
+    comparable = old if new.procfile_commands else strip_procfile(old)
+    is_renamed = any(process.name not in new.process_types for process in comparable.processes)
+
+    risks = {}
+    for name in new.process_types:
+        is_safe = name in old.process_types or (is_renamed and name != WEB) or {WEB, name} & {*start_first}
+        if not is_safe and (paths := list_declared_data(new.for_process(name), persist, ())):
+            risks[name] = (
+                f"a new {name} process would write to {', '.join(paths)}, where "
+                f"process.{old.processes[0].name} has its data; two database servers would corrupt it"
+            )
+    return risks
 
 
 def list_multiplied_types(desired: DesiredConfiguration, record: Deployment) -> list[str]:

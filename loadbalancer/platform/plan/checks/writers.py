@@ -26,7 +26,12 @@ from loadbalancer.fleet.single_writers import check_writer_count, make_second_wr
 from loadbalancer.platform.plan.change import ChangePlan, Edit
 from loadbalancer.platform.plan.facts import Switch
 from loadbalancer.platform.state.desired import DesiredService
-from loadbalancer.platform.state.single_writers import list_single_writers, list_types_with_data
+from loadbalancer.platform.state.single_writers import (
+    START_FIRST_ADVICE,
+    describe_added_writers,
+    list_single_writers,
+    list_types_with_data,
+)
 
 
 def check_edit(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
@@ -34,7 +39,8 @@ def check_edit(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
     if edit.change is None:
         return ()
 
-    desired, options, spec = edit.observed.desired, edit.entry.options, _predict_spec(edit)
+    desired, options = edit.observed.desired, edit.entry.options
+    spec = _predict_spec(get_spec(desired.current_version if desired else None), edit.spec)
     for process, count in _count_replicas(edit).items():
         if count <= 1 or process not in spec.process_types or _may_keep_sharing(desired, spec, process):
             continue
@@ -47,12 +53,11 @@ def check_edit(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
     return ()
 
 
-def _predict_spec(edit: Edit) -> ServiceSpec:
-    """Return the configured spec, without a web process if that is left to a Procfile that has had none."""
-    running = get_spec(edit.observed.desired.current_version if edit.observed.desired else None)
-    if edit.spec.procfile and not edit.spec.command and lacks_web_line(running):
-        return edit.spec.model_copy(update={"has_web": False})
-    return edit.spec
+def _predict_spec(old: ServiceSpec, new: ServiceSpec) -> ServiceSpec:
+    """Return `new`, without a web process if that is left to a Procfile that has had none."""
+    if new.procfile and not new.command and lacks_web_line(old):
+        return new.model_copy(update={"has_web": False})
+    return new
 
 
 def _count_replicas(edit: Edit) -> dict[str, int]:
@@ -86,7 +91,7 @@ def check_new_types(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     if (desired := edit.observed.desired) and (version := desired.current_version):
         options = edit.entry.options
         yield from _check_added_types(
-            edit.name, version.spec, _predict_spec(edit), options.persist, options.start_first_types
+            edit.name, version.spec, edit.spec, options.persist, options.start_first_types
         )
 
 
@@ -100,35 +105,20 @@ def check_deployed_types(switch: Switch) -> Iterator[Finding]:
 def _check_added_types(
     name: str, old: ServiceSpec, new: ServiceSpec, persist: Collection[str], start_first: Collection[str]
 ) -> Iterator[Finding]:
-    """Yield a question if a further process type would open the data of a service without a web process.
+    """Yield a question for each further process type that would open the data of a service's workers.
 
     In a database's table, a key such as `command` or `host` starts the image's server a second time.
     """
-    if old.has_web or not old.processes:
-        return
+    for process, text in describe_added_writers(old, new, persist, start_first).items():
+        if new.procfile and not new.for_process(process).command:
+            continue  # Only the preparation of the version reads the Procfile.
 
-    first = old.processes[0].name
-    is_renamed = not set(old.process_types) & set(new.process_types)
-    for process in new.process_types:
-        paths = list_declared_data(new.for_process(process), persist, ())
-        if process in old.process_types or not paths:
-            continue
-
-        # Even in a worker's place, a web process may get several replicas.
+        remedy = START_FIRST_ADVICE
         if process == WEB:
             remedy = (
-                f"if this is a database, keep its command in process.{first}.command, and give the service "
-                "itself no command, host, path or web"
+                f"if this is a database, keep its command in process.{old.processes[0].name}.command, and "
+                "give the service itself no command, host, path or web"
             )
-        elif is_renamed or not {WEB, process}.isdisjoint(start_first):
-            continue
-        else:
-            remedy = 'if the data allows several writers, set update-order to "start-first"'
-
-        text = (
-            f"a new {process} process would write to {', '.join(paths)}, where process.{first} has its data; "
-            "two database servers would corrupt it"
-        )
         yield Finding(Kind.SHARES_DATA, name, text, [remedy], cost="data")
 
 

@@ -31,7 +31,8 @@ CRON = '[service.shop.cron.sweep]\nschedule = "@yearly"\ncommand = "500"\n'
 @pytest.fixture
 def _procfile_without_web(monkeypatch: pytest.MonkeyPatch) -> None:
     async def copy(_: ServiceBackend, version: ServiceVersion, path: str, archive: IO[bytes]) -> str:
-        data, member = b"mail_out: send\nmail-out: send\n", tarfile.TarInfo(path)
+        added = {"shop:web": b"web: serve\n", "shop:clock": b"clock: tick\n"}.get(version.spec.image, b"")
+        data, member = b"mail_out: send\nmail-out: send\n" + added, tarfile.TarInfo(path)
         member.size = len(data)
         with tarfile.open(fileobj=archive, mode="w") as tar:
             tar.addfile(member, io.BytesIO(data))
@@ -73,7 +74,24 @@ async def test_procfile_without_web_gets_no_second_writer(world):
     await world.admin_request("PUT", "/lb/services", tomllib.loads(edited))
     assert world.last_error_code is ErrorCode.SINGLE_WRITER
 
+    await world.admin_request("PUT", "/lb/services", tomllib.loads(text + process_table("other")))
+    assert world.last_error_code is ErrorCode.CONFIRMATION_REQUIRED
+
     await world.call("PUT", "", tomllib.loads(text + "response-timeout = 90\n"))
+    await world.settle()
+    await world.call("POST", "/shop/deploy", {"image": "shop:2"})
+
+
+@pytest.mark.usefixtures("_procfile_without_web")
+@pytest.mark.parametrize("line", ["web", "clock"])
+@pytest.mark.parametrize(("options", "is_added"), [({}, False), ({"update_order": "start-first"}, True)])
+@pytest.mark.virtual_time
+async def test_further_line_of_a_procfile_without_web_needs_start_first(world, line, options, is_added):
+    await start(world, service_table("shop", procfile="Procfile", volume="data:/data", **options))
+
+    await world.admin_request("POST", "/lb/services/shop/deploy", {"image": f"shop:{line}"})
+    await world.settle()
+    assert ((line, 2) in running(world)) == is_added
 
 
 @pytest.mark.virtual_time
