@@ -26,7 +26,7 @@ from loadbalancer.config.services import is_sample
 from loadbalancer.config.static_data import UPLOADS_ADVICE, is_persistent
 from loadbalancer.config.values.shell import add_shell
 from loadbalancer.config.values.types import parse_weights
-from loadbalancer.errors import BackendError, BadRequestError, ConflictError
+from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.backend import FullBackend, resolve_version
 from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
@@ -449,7 +449,7 @@ def _reject_lost_web_line(new: ServiceVersion, desired: DesiredService) -> None:
 
 
 def _reject_added_writer_line(new: ServiceVersion, desired: DesiredService, config: EffectiveConfig) -> None:
-    """Raise `ConflictError` if the Procfile adds a process type for which a table would need consent."""
+    """Raise `BadRequestError` if the Procfile adds a process type for which a table would need consent."""
     if new.number in desired.served:
         return
 
@@ -458,7 +458,7 @@ def _reject_added_writer_line(new: ServiceVersion, desired: DesiredService, conf
     for process, _ in new.spec.procfile_commands:
         if process in risks:
             remedy = "otherwise, remove its line from the Procfile"
-            raise ConflictError(
+            raise BadRequestError(
                 Problem(risks[process], START_FIRST_ADVICE, remedy), code=ErrorCode.SINGLE_WRITER
             )
 

@@ -12,6 +12,7 @@ import pytest
 
 from loadbalancer.admin.auth.access import AdminAccess
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker.containers.config import build_labels
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.platform.standby.local_admin import create_local_admin
@@ -87,11 +88,14 @@ async def test_procfile_without_web_gets_no_second_writer(world):
 @pytest.mark.parametrize(("options", "is_added"), [({}, False), ({"update_order": "start-first"}, True)])
 @pytest.mark.virtual_time
 async def test_further_line_of_a_procfile_without_web_needs_start_first(world, line, options, is_added):
-    await start(world, service_table("shop", procfile="Procfile", volume="data:/data", **options))
+    text = service_table("shop", procfile="Procfile", volume="data:/data", **options)
+    await start(world, text)
 
-    await world.admin_request("POST", "/lb/services/shop/deploy", {"image": f"shop:{line}"})
+    await world.apply(text.replace("shop:1", f"shop:{line}"))
     await world.settle()
     assert ((line, 2) in running(world)) == is_added
+    assert ("start-first" in await world.get_config_errors()) != is_added
+    assert len(world.logged(LogCode.CONFIG_APPLY_FAILED)) == (not is_added)
 
 
 @pytest.mark.virtual_time
