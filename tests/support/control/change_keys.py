@@ -161,14 +161,18 @@ class TableWriter:
 
         # Whether a second replica is refused depends on the history. `test_single_writers` covers that.
         has_several = "target_concurrency" in table or max(table.get(key, 1) for key in _COUNT_KEYS) > 1
-        if has_several and table.get("update_order") == "stop-first" and table.keys() & {"persist", "volume"}:
+        has_data = bool(table.keys() & {"persist", "volume"})
+        if has_several and has_data and table.get("update_order") == "stop-first":
             return False
 
         try:
-            self.load(name, table)
+            spec = self.load(name, table).settings.service_spec()
         except BadRequestError:
             return False
-        return True
+
+        # The same holds for the workers of a service without a web process.
+        has_workers = table.get(WORKER_COUNT, 1) > 1 and has_data
+        return spec.has_web or not has_workers or table.get("update_order") == "start-first"
 
     def load(self, name: str, table: Table) -> ServiceSettings:
         """Return the settings that a table stands for, or raise `BadRequestError`."""
