@@ -49,7 +49,7 @@ def describe_added_writers(
     # A renamed worker starts after its predecessor has stopped, but a web process may get several replicas.
     # Until the new Procfile has been read, its types only seem to be gone.
     comparable = old if new.procfile_commands else strip_procfile(old)
-    is_renamed = any(process.name not in new.process_types for process in comparable.processes)
+    is_renamed = len(new.processes) <= len(comparable.processes)
 
     risks = {}
     for name in new.process_types:

@@ -304,6 +304,7 @@ async def test_database_gets_no_second_server(world, options, status):
         (service_table("shop", image="db:1", volume="data:/data"), ErrorCode.CONFIRMATION_REQUIRED),
         (database(web=True, update_order="stop-first"), ErrorCode.CONFIRMATION_REQUIRED),
         (database() + process_table("copy"), ErrorCode.CONFIRMATION_REQUIRED),
+        (database().replace("server", "renamed") + process_table("copy"), ErrorCode.CONFIRMATION_REQUIRED),
     ],
 )
 @pytest.mark.virtual_time
