@@ -12,7 +12,7 @@ from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.storage import StateCorruptedError
 from loadbalancer.platform.deploy.detached_data import add_implied_volumes
-from loadbalancer.platform.deploy.version_folder import make_data_rules
+from loadbalancer.platform.deploy.version_folder import find_written_files, make_data_rules
 from loadbalancer.platform.plan import renaming
 from loadbalancer.platform.plan.checks.volumes import check_detached_volumes
 from loadbalancer.platform.plan.facts import RunningService, ServiceData, Switch
@@ -188,3 +188,21 @@ async def inspect_switch(
         folder=folder,
         folder_error=folder_error,
     )
+
+
+async def note_folder_data(service: Service) -> None:
+    """Record whether a service's only web process has undeclared data, before that process is replaced.
+
+    A successor in the same folder would load such a file while its predecessor still writes to it.
+    """
+    members = service.pool.replica_set.members()
+    if len(members) != 1:
+        return
+
+    spec = members[0].version.spec
+    has_data = True  # A folder that cannot be read may have some.
+    with suppress(BackendError):
+        has_data = bool(
+            (await find_written_files(service.backend, service.effective_config, spec)).undeclared
+        )
+    members[0].record_folder_data(spec.files, has_data=has_data)

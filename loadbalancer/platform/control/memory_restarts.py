@@ -30,6 +30,7 @@ from loadbalancer.fleet.rules.memory_limit import MemoryHistory, ReplicaMemory, 
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.control import memory_waits
 from loadbalancer.platform.control.container_facts import find_data_loss
+from loadbalancer.platform.control.data_facts import note_folder_data
 from loadbalancer.platform.service.core import Service
 from loadbalancer.util.backoff import backoff_delays
 from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask
@@ -312,6 +313,7 @@ class MemoryRestarter:
             return
 
         await instance.check_data()
+        await note_folder_data(self._service)
         if loss := await find_data_loss(self._service, instance):
             warning = _Warning(
                 LogCode.MEMORY_RESTART_REFUSED,

@@ -18,7 +18,12 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.platform.control import container_facts
-from loadbalancer.platform.control.data_facts import DataInspector, inspect_switch, observe_running
+from loadbalancer.platform.control.data_facts import (
+    DataInspector,
+    inspect_switch,
+    note_folder_data,
+    observe_running,
+)
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.control.service_manager import ServiceManager
@@ -154,6 +159,9 @@ class Planner:
             if edit.change is not None and edit.name in services:
                 running[edit.name] = observe_running(services[edit.name])
                 await yield_if_needed()
+
+        for name in services.keys() & {*running, *plan.request.targets}:
+            await note_folder_data(services[name])
         return replace(facts, containers=containers, multiplied=multiplied, running=running)
 
 

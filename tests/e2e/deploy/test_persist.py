@@ -188,6 +188,29 @@ def test_up_after_down_asks_before_it_leaves_data_behind(tmp_path: Path) -> None
         assert (get(lb, "/").json, list_uploads(lb)) == ([7], [7])
 
 
+@pytest.mark.parametrize("has_data", [True, False])
+def test_process_with_undeclared_data_stops_before_a_successor_in_its_folder(tmp_path, has_data):
+    overlaps = tmp_path / "overlaps"
+    program = f"""
+import fcntl
+lock = open({str(tmp_path / "lock")!r}, "w")
+try:
+    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+except OSError:
+    open({str(overlaps)!r}, "w").close()
+{RENAMING_APP}"""
+    shop = write_files(tmp_path / "shop", {"app.py": program, "lb.toml": TABLE.replace("build-command", "#")})
+
+    with LoadBalancer(replicas=1) as lb:
+        assert_succeeds(run_in(shop, lb, "up"))
+        if has_data:
+            (find_folder(lb) / "orders.json").write_text("[1]")
+
+        for command in (["deploy", "--env", "A=1", "--bake", "0"], ["rollback"], ["restart"]):
+            assert_succeeds(loadbalancer(*command, "--service", "shop", "--url", url_of(lb)))
+        assert overlaps.exists() != has_data
+
+
 def test_worker_starts_after_the_web_process_that_it_replaces(tmp_path):
     locking = "import fcntl; lock = open('media/lock', 'w'); fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)"
     web = f"{TABLE}{PERSIST}\n"
