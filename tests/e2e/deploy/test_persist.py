@@ -189,7 +189,7 @@ def test_up_after_down_asks_before_it_leaves_data_behind(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("has_data", [True, False])
-def test_process_with_undeclared_data_stops_before_a_successor_in_its_folder(tmp_path, has_data):
+def test_process_with_undeclared_data_gets_no_second_one_in_its_folder(tmp_path, has_data):
     overlaps = tmp_path / "overlaps"
     program = f"""
 import fcntl
@@ -209,6 +209,11 @@ except OSError:
         for command in (["deploy", "--env", "A=1", "--bake", "0"], ["rollback"], ["restart"]):
             assert_succeeds(loadbalancer(*command, "--service", "shop", "--url", url_of(lb)))
         assert overlaps.exists() != has_data
+
+        code = ErrorCode.CONFIRMATION_REQUIRED if has_data else None
+        write_files(shop, {"lb.toml": (shop / "lb.toml").read_text().replace("replicas = 1", "replicas = 2")})
+        assert run_in(shop, lb, "up").error_code is code
+        assert loadbalancer("scale", "shop=3", "--url", url_of(lb)).error_code is code
 
 
 def test_worker_starts_after_the_web_process_that_it_replaces(tmp_path):

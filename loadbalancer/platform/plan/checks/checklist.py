@@ -78,6 +78,7 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_each_edit(writers.check_new_types), _ALL),
     (_each_edit(replicas.check_edit), _ALL),
     (_once(writers.check_scaling), _ALL),
+    (_once(writers.check_second_process), _ALL),
     # Another version without an edit
     (_each_switch(writers.refuse_rollback), {Trigger.ROLLBACK}),
     (_each_switch(volumes.refuse_rollback), {Trigger.ROLLBACK}),

@@ -131,6 +131,19 @@ def check_scaling(plan: ChangePlan) -> Sequence[Finding]:
     return ()
 
 
+def check_second_process(plan: ChangePlan) -> Iterator[Finding]:
+    """Yield a question if the only web process gets a second one, in a folder with undeclared data."""
+    counts = {name: change.counts for name, change in plan.request.replicas.items()}
+    counts |= {edit.name: _count_replicas(edit) for edit in plan.edits if not edit.replaces_replicas}
+
+    for name, service in plan.facts.running.items():
+        members = service.replica_set.members()
+        if len(members) == 1 < counts.get(name, {}).get(WEB, 0) and members[0].data_folder:
+            text = "the only web process has written data to its folder, which a second one could overwrite"
+            remedy = "if the data allows several writers, first add it to persist or disposable"
+            yield Finding(Kind.SHARES_DATA, name, text, [remedy], cost="data")
+
+
 def refuse_rollback(switch: Switch) -> Sequence[Finding]:
     """Raise `ConflictError` if a rollback would multiply one of its target's marked single writers."""
     replica_set, desired, target = switch.service.replica_set, switch.service.desired, switch.target
