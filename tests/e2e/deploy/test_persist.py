@@ -211,8 +211,10 @@ except OSError:
         assert overlaps.exists() != has_data
 
         code = ErrorCode.CONFIRMATION_REQUIRED if has_data else None
-        write_files(shop, {"lb.toml": (shop / "lb.toml").read_text().replace("replicas = 1", "replicas = 2")})
-        assert run_in(shop, lb, "up").error_code is code
+        table = (shop / "lb.toml").read_text().replace("replicas = 1", "")
+        for keys in ("target-concurrency = 5", "replicas = 2", 'replicas = 2\nenv = { B = "1" }'):
+            write_files(shop, {"lb.toml": table + keys})
+            assert run_in(shop, lb, "up").error_code is code
         assert loadbalancer("scale", "shop=3", "--url", url_of(lb)).error_code is code
 
 

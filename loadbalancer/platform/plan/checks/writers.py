@@ -132,13 +132,19 @@ def check_scaling(plan: ChangePlan) -> Sequence[Finding]:
 
 
 def check_second_process(plan: ChangePlan) -> Iterator[Finding]:
-    """Yield a question if the only web process gets a second one, in a folder with undeclared data."""
-    counts = {name: change.counts for name, change in plan.request.replicas.items()}
-    counts |= {edit.name: _count_replicas(edit) for edit in plan.edits if not edit.replaces_replicas}
+    """Yield a question if the only web process may get a second one, in a folder with undeclared data."""
+    edits = {edit.name: edit for edit in plan.edits}
 
     for name, service in plan.facts.running.items():
+        if (edit := edits.get(name)) is None:
+            count, folder = plan.request.replicas[name].counts.get(WEB, 0), service.spec.files
+        else:
+            count, folder = _count_replicas(edit).get(WEB, 0), (edit.new_spec or service.spec).files
+            if edit.entry.options.target_concurrency and service.replica_set.options.scaling is None:
+                count = edit.entry.options.max_replicas
+
         members = service.replica_set.members()
-        if len(members) == 1 < counts.get(name, {}).get(WEB, 0) and members[0].data_folder:
+        if len(members) == 1 < count and folder and members[0].data_folder == folder:
             text = "the only web process has written data to its folder, which a second one could overwrite"
             remedy = "if the data allows several writers, first add it to persist or disposable"
             yield Finding(Kind.SHARES_DATA, name, text, [remedy], cost="data")
