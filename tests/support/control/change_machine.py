@@ -367,6 +367,10 @@ class ChangeMachine:
         self.observer.permit(project.tables)
         self.project = project
 
+        # It reads every stored key, and most commands need it.
+        status, report = await self.world.admin_request("GET", "/lb/status")
+        assert status == 200, report
+
     def _check_cost(
         self, before: model.Project, after: model.Project, created: dict[str, int], *, is_restarted: bool
     ) -> None:
