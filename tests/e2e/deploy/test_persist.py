@@ -210,8 +210,13 @@ except OSError:
             assert_succeeds(loadbalancer(*command, "--service", "shop", "--url", url_of(lb)))
         assert overlaps.exists() != has_data
 
+        text = (shop / "lb.toml").read_text()
+        write_files(shop, {"lb.toml": text + 'env = { B = "1" }\nrequest-header = ["A: 1"]'})
+        plan = run_in(shop, lb, "up", "--dry-run")
+        assert ("twice as many" in plan.stdout + plan.stderr) != has_data
+
         code = ErrorCode.CONFIRMATION_REQUIRED if has_data else None
-        table = (shop / "lb.toml").read_text().replace("replicas = 1", "")
+        table = text.replace("replicas = 1", "")
         for keys in ("target-concurrency = 5", "replicas = 2", 'replicas = 2\nenv = { B = "1" }'):
             write_files(shop, {"lb.toml": table + keys})
             assert run_in(shop, lb, "up").error_code is code

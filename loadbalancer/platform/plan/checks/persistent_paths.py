@@ -18,6 +18,7 @@ from loadbalancer.platform.plan.change import ChangePlan, Edit, Removal
 from loadbalancer.platform.plan.checks.advice import is_given_up, list_paths
 from loadbalancer.platform.plan.checks.folders import check_new_folder, check_same_folder
 from loadbalancer.platform.plan.facts import ServiceData
+from loadbalancer.platform.plan.renaming import get_former_name
 from loadbalancer.platform.state.service_list import ServiceEntry
 
 
@@ -48,7 +49,14 @@ def check_persistent_paths(
     # leaves out.
     reported = parse_paths(removed)
     unlinked = [text for text in data.own.unlinked if PersistentPath.parse(text).path not in reported]
-    own, disposable = replace(data.own, unlinked=unlinked), entry.options.disposable
+
+    # The data of a renamed service takes precedence over the uploaded files.
+    former = get_former_name(entry)
+    inherited = parse_paths(
+        data.others[former.service].linked if former and former.service in data.others else ()
+    )
+    seeded = [text for text in data.own.seeded if PersistentPath.parse(text).path not in inherited]
+    own, disposable = replace(data.own, unlinked=unlinked, seeded=seeded), entry.options.disposable
 
     if planned is None or not _changes_folder(entry, data.running, planned):
         yield from check_same_folder(entry.name, persist, disposable, own)

@@ -12,7 +12,7 @@ from loadbalancer.platform.plan.facts import Switch
 from loadbalancer.platform.state.config_merge import collect_masks
 
 
-def check_replica_switch(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
+def check_replica_switch(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     """Yield a note if a version replaces running web replicas that have other request settings."""
     desired, planned = edit.observed.desired, edit.version
     if desired is None or planned is None or desired.expected_version is None or not edit.replaces_replicas:
@@ -24,7 +24,13 @@ def check_replica_switch(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
         desired.get_settings(desired.expected_version.number), planned.settings
     ):
         options = edit.entry.options
-        is_default = len(desired.members) == 1 and options.data_paths and not options.update_order
+        running = plan.facts.running.get(edit.name)
+        keeps_data = running and any(
+            spec.files and replica.data_folder == spec.files for replica in running.replica_set.members()
+        )
+        is_default = (
+            len(desired.members) == 1 and (options.data_paths or keeps_data) and not options.update_order
+        )
         effect = "requests wait" if spec.update_order == "stop-first" or is_default else "twice as many run"
         text = (
             "the new replicas need other request settings than the old ones, so all are replaced at once, "

@@ -63,6 +63,13 @@ def test_detaching_a_path_asks_once(before, planned):
     assert list_marks(DesiredServiceList(), make_entry(), planned, data) == ["asks"]
 
 
+@pytest.mark.parametrize(("linked", "codes"), [(["orders.json"], []), ([], ["seeds_data"])])
+def test_upload_does_not_seed_what_a_renamed_service_hands_over(linked, codes):
+    entry = make_entry(persist=["orders.json"], renamed_from="old")
+    data = ServiceData(own=FolderData(seeded=["orders.json"]), others={"old": FolderData(linked=linked)})
+    assert [note["code"] for note in to_notes(check_persistent_paths(entry, EDITED, data))] == codes
+
+
 @pytest.mark.parametrize("path", ["media/", "file:COUNT"])
 def test_only_its_own_name_in_disposable_gives_up_a_persistent_path(path):
     data = ServiceData(RUNNING, active=make_entry(persist=[path]))
