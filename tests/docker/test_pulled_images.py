@@ -256,7 +256,10 @@ async def test_forgotten_service_leaves_its_images_to_the_user(backend, registry
 
 async def test_failed_check_removes_nothing_and_fails_no_deployment(backend, registry):
     await registry.deploy(backend, registry.publish("a"))
-    with mock.patch.object(engine_api, "list_containers", side_effect=BackendError("no")):
+
+    # If the backend's watcher got this error too, the engine would count as down, and keep the network.
+    failing = mock.Mock(wraps=engine_api, list_containers=mock.AsyncMock(side_effect=BackendError("no")))
+    with mock.patch.object(pulled, "engine_api", failing):
         await registry.deploy(backend, registry.publish("b"))
     assert registry.list_tags() == {"a", "b"}
 
