@@ -106,6 +106,7 @@ class LogCode(StrEnum):
     PAGE_CHECK_COMPARING = "page_check_comparing"
     PAGE_CHECK_WARNING = "page_check_warning"
     PERSISTENT_DATA_KEPT = "persistent_data_kept"
+    PERSISTENT_LINK_RESTORED = "persistent_link_restored"
     FORWARD_AUTH_FAILED = "forward_auth_failed"
     FULL_IMAGE_REQUIRED = "full_image_required"
     GUARD_PROCESS_RESTARTED = "guard_process_restarted"

@@ -46,6 +46,9 @@ class VersionFolders:
 
     async def stop(self, name: str) -> None:
         self.used.discard(name)
+        await self.end_job(name)
+
+    async def end_job(self, name: str) -> None:
         self.manager.release(name)
         await self.manager._cleanup_tasks.join()
 

@@ -126,6 +126,48 @@ async def test_database_that_has_replaced_its_link_stays_in_its_folder(tmp_path:
     assert (await folders.compare(running, ["app.db"])).diverged == ["app.db"]
 
 
+async def test_deleted_link_returns_when_a_job_ends_beside_a_replica(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["media/", "unused.json"])
+    running = await folders.serve({"media/photo": "kept"})
+    for path in ("media", "unused.json"):
+        (folders.root / running / path).unlink()
+
+    (broken,) = await folders.manager.list_broken_links(running)
+    assert (str(broken.path), broken.own_copy) == ("media", None)
+
+    await folders.end_job(running)
+    assert (folders.root / running / "media/photo").read_text() == "kept"
+    assert await folders.manager.list_broken_links(running) == []
+
+    await folders.stop(running)
+    (folders.root / running / "media").unlink()
+    assert await folders.manager.list_broken_links(running) == []
+
+
+async def test_unpacked_archive_is_reported_and_kept_despite_its_old_times(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["media/"])
+    running = await folders.serve({"media/photo": "stored"})
+    own = folders.root / running / "media"
+    own.unlink()
+    for file in write_files(own, {"photo": "unpacked", "other": "unpacked"}).iterdir():
+        os.utime(file, (0, 0))
+
+    await folders.end_job(running)
+    assert (await folders.compare(running, ["media/"])).diverged == ["media/"]
+
+    await folders.stop(running)
+    assert [link.own_copy for link in await folders.manager.list_broken_links(running)] == [own]
+    assert read_files(folders.root / "persistent") == {"media/photo": "stored", "media/other": "unpacked"}
+    assert read_files(folders.root / "conflicts") == {f"{running}/media/photo": "unpacked"}
+
+    newer = await folders.serve({}, uploaded={"media/photo": "uploaded"})
+    back = await folders.compare(newer, ["media/"], running)
+    assert (back.next_own_copies, back.shadowed) == (["media/"], [])
+    assert (await folders.compare(running, ["media/"], newer)).shadowed == ["media/"]
+
+
 @pytest.mark.parametrize(("contents", "shadowed"), [("committed", []), ("edited", ["app.db"])])
 async def test_committed_file_counts_as_hidden_only_if_it_was_edited(
     tmp_path: Path, contents: str, shadowed: list[str]

@@ -8,7 +8,7 @@ The modules, in reading order:
 - `index`: tells without reading them which files of a version folder are unchanged.
 - `persistent_paths`: links the paths of `persist` in each version folder to the data.
 - `file_kinds`: tells databases and uploads from generated files.
-- `replaced_links`: keeps the persistent files that a program saves by a rename.
+- `replaced_links`: finds the links that a program has deleted or replaced, and keeps its saves.
 - `written_files`: finds the files that an application has written into its folder.
 - `build_isolation`: keeps the data out of the reach of a build.
 - `data_merge`: adds the files of earlier folders, or of a renamed service, to the data.

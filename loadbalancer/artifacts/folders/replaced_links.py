@@ -1,13 +1,16 @@
-"""Keeps the persistent files that a program saves by renaming a new file over the old one.
+"""Finds the links to persistent data that a program has deleted or replaced.
 
-Such a save replaces the link in the version folder, and so never reaches the data. The newest save therefore
-becomes the data whenever that is about to be read from elsewhere, and the link returns once the folder is
-idle. All functions block, and may raise `OSError` or `BackendError`.
+A program that saves a file by renaming a new one over it replaces the link, and so never reaches the data.
+The newest save therefore becomes the data whenever that is about to be read from elsewhere, and the link
+returns once the folder is idle. Only the user can tell which copy of a directory or a database is right.
+
+All functions block, and may raise `OSError` or `BackendError`.
 """
 
 import os
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path, PurePath
 
 from loadbalancer.artifacts.folders.file_kinds import SQLITE_HEADER, list_journals
@@ -15,6 +18,36 @@ from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.artifacts.folders.written_files import WrittenFiles
 from loadbalancer.config.values.data_paths import FILE_PREFIX
+
+
+@dataclass(frozen=True, slots=True)
+class BrokenLink:
+    """A persistent path at which a version folder no longer leads to the data.
+
+    Args:
+        data: Where the data is.
+        own_copy: What has replaced the link, or None if the link was deleted.
+    """
+
+    path: PurePath
+    data: Path
+    own_copy: Path | None
+
+
+def list_broken_links(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[BrokenLink]:
+    """Return the broken links of the folder `name`, except those that `collect_saves` makes up for."""
+    persistent = PersistentPaths(store)
+    gone = set(persistent.read_linked_paths(name)) - set(persistent.list_linked(name))
+    gone.difference_update(list_newest_saves(store, name, paths))
+
+    broken = []
+    for path in filter(gone.__contains__, paths):
+        own = store.root / name / path
+        if os.path.lexists(own):
+            broken.append(BrokenLink(path, persistent.locate(path), own))
+        elif persistent.has_data(path):
+            broken.append(BrokenLink(path, persistent.locate(path), None))
+    return broken
 
 
 def list_newest_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[PurePath]:

@@ -55,6 +55,7 @@ from loadbalancer.platform.playground.clicked_faults import ClickedFaults
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.deployment import Deployment
 from loadbalancer.platform.state.rollback import list_unconfirmed_controls
+from loadbalancer.platform.status.broken_links import find_broken_links
 from loadbalancer.platform.status.cron_problems import list_cron_problems
 from loadbalancer.platform.status.diagnosis import Diagnosis, ServiceStatus
 from loadbalancer.platform.status.failing_replicas import find_failing_warning
@@ -177,6 +178,7 @@ async def build_status_report(
         found: The problems that `SlowChecks` has found.
     """
     kept_data = await control.list_kept_data()
+    broken_links = await find_broken_links([each.service for each in control.controllers.values()])
     name, file = get_current_service_name(), control.find_config_file()
     judged = {name, *also}
     controllers = list(control.controllers.values())
@@ -203,6 +205,7 @@ async def build_status_report(
     warnings += _find_server_warnings(control)
     warnings += describe_kept_data(kept_data, control.controllers)
     warnings += found
+    warnings += broken_links
     for open_name, leaks in group_leaks(AccessMap(list_serving(control.controllers))).items():
         names = dict.fromkeys([open_name, *(leak.closed.entry.name for leak in leaks)])
         warnings += describe_unsafe_settings([*names], describe_stored_leaks(leaks, file))

@@ -9,6 +9,7 @@ The modules, in reading order:
 - `problems`: lists the problems of all services, with suggested fixes.
 - `cron_problems`: describes the problems of cron jobs. No I/O.
 - `kept_data`: names the stopped containers that have data.
+- `broken_links`: warns of persistent paths that no longer lead to the data.
 - `unanswered_warning`: warns if all replicas leave requests unanswered.
 - `failing_replicas`: warns of replicas that fail most requests, but stay in rotation.
 - `crash_suspects`: names the requests that were in flight at several crashes.

@@ -156,6 +156,24 @@ def test_following_the_advice_loses_no_file(tmp_path: Path) -> None:
             assert database.execute("select * from rows").fetchall() == [(7,)]
 
 
+def test_job_that_deletes_or_replaces_a_link_does_not_go_unnoticed(tmp_path: Path) -> None:
+    with LoadBalancer(replicas=1) as lb:
+        assert_succeeds(up(lb, tmp_path, 0, PERSIST))
+        get(lb, "/7")
+        shop = ("--url", url_of(lb), "--service", "shop")
+
+        assert_succeeds(loadbalancer("run", *shop, "--", "find", "media", "-delete"))
+        lb.wait_for(LogCode.PERSISTENT_LINK_RESTORED)
+        assert list_uploads(lb) == [7]
+        assert describe(lb, "status", "shop")["problems"] == []
+
+        assert_succeeds(loadbalancer("run", *shop, "--", "sh", "-c", "rm -rf media; mkdir media"))
+        assert "has replaced the link `media`" in loadbalancer("status", *shop).stderr
+
+        (find_folder(lb) / "media").rmdir()
+        assert "has deleted the link `media`" in loadbalancer("status", *shop).stderr
+
+
 def test_renamed_project_takes_its_data_along(tmp_path: Path) -> None:
     with LoadBalancer(replicas=1) as lb:
         assert_succeeds(up(lb, tmp_path, 0, PERSIST))

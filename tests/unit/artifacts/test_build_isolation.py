@@ -60,15 +60,28 @@ async def test_data_is_whole_and_linked_after_a_build(tmp_path: Path, script: st
         assert read_data(folders.root / name) == DATA
 
 
-async def test_failed_build_adds_nothing_to_the_data(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_repeated", [False, True])
+async def test_failed_build_adds_nothing_to_the_data(tmp_path: Path, is_repeated: bool) -> None:
     folders = await serve_data(tmp_path)
     failed = await folders.upload()
+    if is_repeated:
+        await build(folders, failed, "true")
     await run_build(folders, failed, "rm -rf var/*; echo half > var/output.png")
     await folders.stop(failed)
     await folders.manager.mark_built(failed)
 
     await folders.persist(ENTRIES)
     assert read_data(await folders.start(await folders.upload())) == DATA
+
+
+async def test_exit_of_a_process_gives_a_running_build_no_link(tmp_path: Path) -> None:
+    folders = await serve_data(tmp_path)
+    name = await folders.upload()
+    await run_build(folders, name, "rm -r var")
+
+    folders.used.add(name)
+    await folders.end_job(name)
+    assert not (folders.root / name / "var").exists()
 
 
 async def test_build_reads_the_data_in_place_of_the_uploaded_files(tmp_path: Path) -> None:
