@@ -99,19 +99,44 @@ async def test_file_that_is_saved_by_a_rename_reaches_each_later_start(
     assert not [*folders.root.glob("*.pinned"), *folders.root.glob("conflicts")]
 
 
-async def test_later_save_of_two_overlapping_versions_wins_and_the_other_is_kept(tmp_path: Path) -> None:
+@pytest.mark.parametrize("stops_first", [False, True])
+async def test_later_save_of_two_overlapping_versions_wins_and_the_other_is_kept(
+    tmp_path: Path, stops_first: bool
+) -> None:
     folders = VersionFolders(tmp_path)
     await folders.persist(["state.json"])
     old, new = await folders.serve({}), await folders.serve({})
     save_by_rename(folders.root / old, "earlier", 10)
     save_by_rename(folders.root / new, "later", 11)
 
-    await folders.stop(new)
-    assert (await folders.compare(old, ["state.json"])).diverged == ["state.json"]
-
-    await folders.stop(old)
-    assert (await folders.start(old) / "state.json").read_text() == "later"
+    # The old version is still stopping when a rollback starts it again.
+    await (folders.stop(new) if stops_first else folders.start(old))
+    assert (folders.root / old / "state.json").read_text() == "later"
     assert read_files(folders.root / "conflicts") == {f"{old}/state.json": "earlier"}
+
+
+async def test_outdated_save_neither_warns_nor_holds_back_a_rollback(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["state.json"])
+    old, new = await folders.serve({}), await folders.serve({})
+    save_by_rename(folders.root / old, "earlier", 10)
+    save_by_rename(folders.root / new, "later", 11)
+    os.link(folders.root / new / "state.json", folders.root / "persistent/state.json")
+
+    assert await folders.manager.list_broken_links(old) == []
+    assert (await folders.compare(new, ["state.json"], old)).next_own_copies == []
+
+
+async def test_earlier_file_that_a_user_moves_in_is_not_taken_for_an_outdated_save(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["state.json"])
+    await folders.serve({"state.json": "stored"})
+    running = await folders.serve({})
+    save_by_rename(folders.root / running, "restored", 10)
+
+    await folders.end_job(running)
+    assert (folders.root / running / "state.json").read_text() == "restored"
+    assert len(await folders.manager.list_broken_links(running)) == 1
 
 
 @pytest.mark.parametrize("files", [{"new": "SQLite format 3\0"}, {"new": "rows", "app.db-wal": ""}])

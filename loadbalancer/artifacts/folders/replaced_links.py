@@ -1,8 +1,9 @@
 """Finds the links to persistent data that a program has deleted or replaced.
 
 A program that saves a file by renaming a new one over it replaces the link, and so never reaches the data.
-The newest save therefore becomes the data whenever that is about to be read from elsewhere, and the link
-returns once the folder is idle. Only the user can tell which copy of a directory or a database is right.
+The newest save therefore becomes the data whenever that is about to be read from elsewhere. The link returns
+once the folder is idle, or another folder has a later save. Only the user can tell which copy of a directory
+or a database is right.
 
 All functions block, and may raise `OSError` or `BackendError`.
 """
@@ -17,7 +18,6 @@ from loadbalancer.artifacts.folders.file_kinds import SQLITE_HEADER, list_journa
 from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.artifacts.folders.written_files import WrittenFiles
-from loadbalancer.config.values.data_paths import FILE_PREFIX
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,10 +35,10 @@ class BrokenLink:
 
 
 def list_broken_links(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[BrokenLink]:
-    """Return the broken links of the folder `name`, except those that `collect_saves` makes up for."""
+    """Return the broken links of the folder `name`, except at the files that need no help from the user."""
     persistent = PersistentPaths(store)
     gone = set(persistent.read_linked_paths(name)) - set(persistent.list_linked(name))
-    gone.difference_update(list_newest_saves(store, name, paths))
+    gone.difference_update(list_newest_saves(store, name, paths), list_outdated_saves(store, name, paths))
 
     broken = []
     for path in filter(gone.__contains__, paths):
@@ -60,6 +60,19 @@ def list_newest_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) 
     ]
 
 
+def list_outdated_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[PurePath]:
+    """Return the `paths` at which the folder `name` has a save, and another folder has a later one."""
+    return [
+        path
+        for path in _list_replaced(store, name, paths)
+        if any(
+            _list_replaced(store, other, [path])
+            and not _is_newest(store.root / name / path, store.root / other / path)
+            for other in store.list_names()
+        )
+    ]
+
+
 def collect_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) -> None:
     """Bring the data at `paths` up to date with the folder `name`, in which a program may run."""
     for path in list_newest_saves(store, name, paths):
@@ -67,10 +80,9 @@ def collect_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) -> N
 
 
 def restore_links(store: FolderStore, name: str, paths: Sequence[PurePath]) -> None:
-    """Link the saved files of an idle folder again. They must have been collected or merged."""
+    """Link a folder's saved files again. They must have been collected or merged."""
     for path in _list_replaced(store, name, paths):
-        (store.root / name / path).unlink()
-        PersistentPaths(store).link(name, [f"{FILE_PREFIX}{path}"], may_replace=False)
+        PersistentPaths(store).swap_for_link(name, path)
 
 
 def _list_replaced(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[PurePath]:
