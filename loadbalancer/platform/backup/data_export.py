@@ -95,7 +95,8 @@ class DataExporter:
             excluded: The locations that the user leaves out. A move still stops their projects.
             move_id: The ID with which the client can cancel the move, or an empty string for a new one.
         """
-        skipped, others = await check_unsaved_data(self._controllers)
+        skipped, others, diverged = await check_unsaved_data(self._controllers)
+        others += diverged
         if is_move:
             reject_data_loss([*skipped, *others], "the move would lose data")
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from loadbalancer.api.commands import Command
-from loadbalancer.api.problems import Remedy
+from loadbalancer.api.problems import Remedies, Remedy
 from loadbalancer.artifacts.folders.replaced_links import BrokenLink
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.service.core import Service
@@ -24,12 +24,17 @@ async def find_broken_links(services: Iterable[Service]) -> list[StatusProblem]:
 def _describe(service: str, link: BrokenLink) -> StatusProblem:
     if link.own_copy is None:
         problem = f"a program has deleted the link `{link.path}`, but not the data in {link.data}"
-        hint = Remedy("to restore the link, run", Command("restart", service=service))
+        hint = Remedies(Remedy("to restore the link, run", Command("restart", service=service)))
     else:
         problem = f"a program has replaced the link `{link.path}` with a copy that only this version has"
-        hint = Remedy(
-            f"`scale` its processes to 0, copy what you want to keep from {link.own_copy} to {link.data}, "
-            "delete the former, and scale up again"
+
+        # SQLite would apply a journal that stays behind to the database that takes the old one's place.
+        hint = Remedies(
+            "first `scale` all its processes to 0",
+            f"to keep the copy, move {link.data} elsewhere, and then {link.own_copy} into its place",
+            "to return to the stored data instead, move only the copy elsewhere",
+            "always move a database together with its -wal, -shm and -journal files, or it gets corrupted",
+            "then scale up again",
         )
 
     title = f"{service} does not use its persistent data"

@@ -16,7 +16,7 @@ from tests.support.control.rig import service_table
 
 pytestmark = pytest.mark.virtual_time
 
-DATABASE = UnsavedData([Finding(Kind.DELETES_FILES, "shop", "db.sqlite3", cost="data")], [])
+DATABASE = UnsavedData([Finding(Kind.DELETES_FILES, "shop", "db.sqlite3", cost="data")], [], [])
 
 
 @pytest.fixture
@@ -43,7 +43,9 @@ async def test_result_is_reused_until_it_is_old(world, check_data):
         assert_mentions(problem, "db.sqlite3", "`backup` fails")
     assert check_data.await_count == 1
 
-    check_data.return_value = UnsavedData([], [Finding(Kind.LEAVES_FILES, "shop", "only a note")])
+    check_data.return_value = UnsavedData(
+        [], [Finding(Kind.LEAVES_FILES, "shop", "only a note")], DATABASE.skipped
+    )
     await asyncio.sleep(slow_checks.MAX_AGE_SECONDS)
     assert await read_problems(world) == []
 
@@ -63,7 +65,7 @@ async def test_edit_of_disposable_repeats_the_check_at_once(world, check_data):
     await start_shop(world)
     await read_problems(world)
 
-    check_data.return_value = UnsavedData([], [])
+    check_data.return_value = UnsavedData([], [], [])
     await up(world, service_table("shop") + 'disposable = "*"')
     assert await read_problems(world) == []
 
