@@ -138,6 +138,12 @@ async def test_earlier_file_that_a_user_moves_in_is_not_taken_for_an_outdated_sa
     assert (folders.root / running / "state.json").read_text() == "restored"
     assert len(await folders.manager.list_broken_links(running)) == 1
 
+    # The answer must not be from before the cleanup that the last exit has started.
+    folders.used.remove(running)
+    folders.manager.release(running)
+    assert await folders.manager.list_broken_links(running) == []
+    assert read_files(folders.root / "conflicts") == {f"{running}/state.json": "restored"}
+
 
 @pytest.mark.parametrize("files", [{"new": "SQLite format 3\0"}, {"new": "rows", "app.db-wal": ""}])
 async def test_database_that_has_replaced_its_link_stays_in_its_folder(tmp_path: Path, files) -> None:

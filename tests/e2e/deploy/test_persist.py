@@ -168,9 +168,15 @@ def test_job_that_deletes_or_replaces_a_link_does_not_go_unnoticed(tmp_path: Pat
         assert describe(lb, "status", "shop")["problems"] == []
 
         assert_succeeds(loadbalancer("run", *shop, "--", "sh", "-c", "rm -rf media; mkdir media"))
-        assert "has replaced the link `media`" in loadbalancer("status", *shop).stderr
+        assert "run `status` again" in loadbalancer("status", *shop).stderr
 
+        assert_succeeds(loadbalancer("scale", *shop, "0"))
+        assert f"then {find_folder(lb)}/media into its place" in loadbalancer("status", *shop).stderr
         (find_folder(lb) / "media").rmdir()
+        assert_succeeds(loadbalancer("scale", *shop, "1"))
+        assert list_uploads(lb) == [7]
+
+        (find_folder(lb) / "media").unlink()
         assert "has deleted the link `media`" in loadbalancer("status", *shop).stderr
 
 
