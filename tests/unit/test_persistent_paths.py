@@ -115,6 +115,18 @@ async def test_later_save_of_two_overlapping_versions_wins_and_the_other_is_kept
     assert read_files(folders.root / "conflicts") == {f"{old}/state.json": "earlier"}
 
 
+async def test_save_of_a_release_command_becomes_the_data(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["state.json"])
+    name = await folders.serve({})
+    save_by_rename(folders.root / name, "migrated", 10)
+    folders.used.remove(name)
+
+    await folders.manager.mark_built(name)
+    assert read_files(folders.root / "persistent") == {"state.json": "migrated"}
+    assert await folders.manager.list_broken_links(name) == []
+
+
 async def test_outdated_save_neither_warns_nor_holds_back_a_rollback(tmp_path: Path) -> None:
     folders = VersionFolders(tmp_path)
     await folders.persist(["state.json"])
