@@ -37,11 +37,15 @@ class BrokenLink:
 def list_broken_links(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[BrokenLink]:
     """Return the broken links of the folder `name`, except at the files that need no help from the user."""
     persistent = PersistentPaths(store)
-    gone = set(persistent.read_linked_paths(name)) - set(persistent.list_linked(name))
-    gone.difference_update(list_newest_saves(store, name, paths), list_outdated_saves(store, name, paths))
+    recorded = persistent.read_linked_paths(name)
 
     broken = []
-    for path in filter(gone.__contains__, paths):
+    for path in paths:
+        if path not in recorded or persistent.is_linked(name, path):
+            continue
+        if list_newest_saves(store, name, [path]) or list_outdated_saves(store, name, [path]):
+            continue
+
         own = store.root / name / path
         if os.path.lexists(own):
             broken.append(BrokenLink(path, persistent.locate(path), own))
