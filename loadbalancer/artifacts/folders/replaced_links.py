@@ -27,11 +27,13 @@ class BrokenLink:
     Args:
         data: Where the data is.
         own_copy: What has replaced the link, or None if the link was deleted.
+        is_file: Whether that copy is a file, and not a directory.
     """
 
     path: PurePath
     data: Path
     own_copy: Path | None
+    is_file: bool = False
 
 
 def list_broken_links(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[BrokenLink]:
@@ -46,11 +48,11 @@ def list_broken_links(store: FolderStore, name: str, paths: Sequence[PurePath]) 
         if list_newest_saves(store, name, [path]) or list_outdated_saves(store, name, [path]):
             continue
 
-        own = store.root / name / path
+        own, data = store.root / name / path, persistent.locate(path)
         if os.path.lexists(own):
-            broken.append(BrokenLink(path, persistent.locate(path), own))
+            broken.append(BrokenLink(path, data, own, is_file=own.is_file()))
         elif persistent.has_data(path):
-            broken.append(BrokenLink(path, persistent.locate(path), None))
+            broken.append(BrokenLink(path, data, None))
     return broken
 
 

@@ -13,6 +13,8 @@ from loadbalancer.artifacts.backup.selection import ServiceData, format_exclusio
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.backup_driver import DataLookup
 
+_STARTS_EMPTY = "will be empty, apart from any files that the version itself has there"
+
 
 @dataclass(frozen=True, slots=True)
 class FoundData:
@@ -125,7 +127,7 @@ def _plan_unsaved(plan: DataPlan, found: FoundData, *, backup_has_data: bool) ->
     """Plan for a persistent path or a volume that the backup lacks."""
     plan.skipped.append(found)
     if not found.lookup.exists:
-        plan.missing.append(f"{found.describe()} is not in the backup, so it will be empty")
+        plan.missing.append(f"{found.describe()} is not in the backup, so it {_STARTS_EMPTY}")
         return
 
     # With a backup of the services alone, users copy all data first. Beside restored data, however, what the
@@ -204,7 +206,7 @@ def _apply_exclusions(plan: DataPlan, needed: Sequence[FoundData], names: Sequen
     for found in unique.values():
         if found.data.location in excluded:
             plan.skipped.append(found)
-            outcome = "will be empty" if found.lookup.exists is False else "stays as it is"
+            outcome = _STARTS_EMPTY if found.lookup.exists is False else "stays as it is"
             plan.warnings.append(f"{found.describe()} is excluded, so it {outcome}")
         else:
             remaining.append(found)

@@ -1,14 +1,30 @@
 """Warns of the persistent paths whose link a command has deleted or replaced."""
 
+import shlex
 from collections.abc import Iterable
 from contextlib import suppress
 
 from loadbalancer.api.commands import Command
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.problems import Remedies, Remedy
 from loadbalancer.artifacts.folders.replaced_links import BrokenLink
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.status.summary import Severity, StatusProblem
+
+_FILE_REPAIRS_ITSELF = (
+    "a file that is not a database may need no repair: when the processes stop, the newer of the two becomes "
+    "the data, and an older copy goes to the directory `conflicts`"
+)
+
+_DIRECTORY_IS_MERGED = (
+    "the stored data has gained the copy's new files, and those that differ are in the directory `conflicts`"
+)
+
+# SQLite would apply a journal that stays behind to the database that takes the old one's place.
+_MOVE_JOURNALS = (
+    "always move a database together with its -wal, -shm and -journal files, or it gets corrupted"
+)
 
 
 async def find_broken_links(services: Iterable[Service]) -> list[StatusProblem]:
@@ -19,30 +35,45 @@ async def find_broken_links(services: Iterable[Service]) -> list[StatusProblem]:
             with suppress(BackendError):  # The next start of a process reports this.
                 is_used = folders.is_used(folder)
                 links = await folders.list_broken_links(folder)
-                problems += [_describe(service.name, link, is_used=is_used) for link in links]
+                problems += [_describe(service, link, is_used=is_used) for link in links]
     return problems
 
 
-def _describe(service: str, link: BrokenLink, *, is_used: bool) -> StatusProblem:
+def _describe(service: Service, link: BrokenLink, *, is_used: bool) -> StatusProblem:
     problem = f"a program has replaced the link `{link.path}` with a copy that only this version has"
     if link.own_copy is None:
         problem = f"a program has deleted the link `{link.path}`, but not the data in {link.data}"
-        hint = Remedies(Remedy("to restore the link, run", Command("restart", service=service)))
+        hint = Remedies(Remedy("to restore the link, run", Command("restart", service=service.name)))
     elif is_used:
         # The exit of the last process may restore the link, and steps from before would then do harm.
-        hint = Remedies(
-            "`scale` all its processes to 0, and run `status` again for the steps of the repair",
-            "a single file may need none, because the newer of the two becomes the data, and an older copy "
-            "goes to the directory `conflicts`",
-        )
+        hint = _advise_stop(service, link)
     else:
-        # SQLite would apply a journal that stays behind to the database that takes the old one's place.
-        hint = Remedies(
-            f"to keep the copy, move {link.data} elsewhere, and then {link.own_copy} into its place",
-            "to return to the stored data instead, move only the copy elsewhere",
-            "always move a database together with its -wal, -shm and -journal files, or it gets corrupted",
-            "then scale up again",
-        )
+        hint = _advise_repair(link)
 
-    title = f"{service} does not use its persistent data"
-    return StatusProblem(Severity.WARN, title, problem, hint, services=(service,))
+    title = f"{service.name or 'the service'} does not use its persistent data"
+    return StatusProblem(Severity.WARN, title, problem, hint, services=(service.name,))
+
+
+def _advise_stop(service: Service, link: BrokenLink) -> Remedies:
+    name = service.name or DEFAULT_SERVICE
+    counts = [f"{name}.{process}=0" for process in service.pool.running_spec.process_types]
+    steps = [Command("scale", counts)] if counts else []
+    steps.append(Command("status", service=service.name))
+
+    is_autoscaled = service.pool.replica_set.options.scaling is not None
+    return Remedies(
+        "first turn autoscaling off, by removing target-concurrency" if is_autoscaled else "",
+        Remedy("to get the steps of the repair, which takes the service down, run", *steps),
+        _FILE_REPAIRS_ITSELF if link.is_file else "",
+    )
+
+
+def _advise_repair(link: BrokenLink) -> Remedies:
+    data, copy = shlex.quote(str(link.data)), shlex.quote(str(link.own_copy))
+    return Remedies(
+        "" if link.is_file else _DIRECTORY_IS_MERGED,
+        f"to use the stored data, move {copy} elsewhere",
+        f"to use only the copy instead, move {data} elsewhere, and then {copy} into its place",
+        _MOVE_JOURNALS if link.is_file else "",
+        "then `scale` each process type up again",
+    )

@@ -168,16 +168,38 @@ def test_job_that_deletes_or_replaces_a_link_does_not_go_unnoticed(tmp_path: Pat
         assert describe(lb, "status", "shop")["problems"] == []
 
         assert_succeeds(loadbalancer("run", *shop, "--", "sh", "-c", "rm -rf media; mkdir media"))
-        assert "run `status` again" in loadbalancer("status", *shop).stderr
+        advice = loadbalancer("status", *shop).stderr
+        assert "loadbalancer scale shop.web=0" in advice
+        assert "database" not in advice
+        assert "autoscaling" not in advice
 
-        assert_succeeds(loadbalancer("scale", *shop, "0"))
-        assert f"then {find_folder(lb)}/media into its place" in loadbalancer("status", *shop).stderr
+        assert_succeeds(loadbalancer("scale", "shop.web=0", "--url", url_of(lb)))
+        advice = loadbalancer("status", *shop).stderr
+        assert f"then {find_folder(lb)}/media into its place" in advice
+        assert "has gained the copy's new files" in advice
+        assert "database" not in advice
         (find_folder(lb) / "media").rmdir()
         assert_succeeds(loadbalancer("scale", *shop, "1"))
         assert list_uploads(lb) == [7]
 
         (find_folder(lb) / "media").unlink()
         assert "has deleted the link `media`" in loadbalancer("status", *shop).stderr
+
+        assert_succeeds(loadbalancer("run", *shop, "--", "sh", "-c", "cp db.sqlite3 new; mv new db.sqlite3"))
+        assert "not a database may need no repair" in loadbalancer("status", *shop).stderr
+        assert_succeeds(loadbalancer("scale", *shop, "0"))
+        advice = loadbalancer("status", *shop).stderr
+        assert "together with its -wal" in advice
+        assert "has gained" not in advice
+
+
+def test_repair_of_a_link_begins_with_the_end_of_autoscaling(tmp_path: Path) -> None:
+    with LoadBalancer(replicas=1) as lb:
+        assert_succeeds(up(lb, tmp_path, 0, f"{PERSIST}\ntarget-concurrency = 5"))
+        shop = ("--url", url_of(lb), "--service", "shop")
+
+        assert_succeeds(loadbalancer("run", *shop, "--", "sh", "-c", "rm media; mkdir media"))
+        assert "removing target-concurrency" in loadbalancer("status", *shop).stderr
 
 
 def test_renamed_project_takes_its_data_along(tmp_path: Path) -> None:
