@@ -24,7 +24,7 @@ class Kind(Enum):
     DELETES_FILES = auto()
     """Data outside the volumes leaves the site with its container, and may be deleted with it."""
     SPLITS_DATA = auto()
-    """A further replica would lack the data that the only one has outside its volumes."""
+    """Two replicas would each write to their own copy of the data."""
     SHARES_DATA = auto()
     SEEDS_DATA = auto()
 

@@ -75,7 +75,7 @@ class BuildIsolation:
     def begin(self) -> None:
         """Prepare the folder for the build."""
         # If the release command has failed, the build is repeated in a folder that has its links.
-        # They leave the record first, or the output of the build would look like data that replaced them.
+        # Remove each from the record first, or the build's output would look like data that has replaced it.
         for path in self._persistent.list_linked(self._name):
             if (self._folder / path).is_symlink():
                 others = set(self._persistent.read_linked_paths(self._name)) - {path}

@@ -37,7 +37,7 @@ class BrokenLink:
 
 
 def list_broken_links(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[BrokenLink]:
-    """Return the broken links of the folder `name`, except at the files that need no help from the user."""
+    """Return the broken links of the folder `name`, except at the saves that `collect_saves` handles."""
     persistent = PersistentPaths(store)
     recorded = persistent.read_linked_paths(name)
 
@@ -61,7 +61,7 @@ def list_newest_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) 
     persistent = PersistentPaths(store)
     return [
         path
-        for path in _list_replaced(store, name, paths)
+        for path in list_saves(store, name, paths)
         if _is_newest(store.root / name / path, persistent.locate(path))
     ]
 
@@ -70,9 +70,9 @@ def list_outdated_saves(store: FolderStore, name: str, paths: Sequence[PurePath]
     """Return the `paths` at which the folder `name` has a save, and another folder has a later one."""
     return [
         path
-        for path in _list_replaced(store, name, paths)
+        for path in list_saves(store, name, paths)
         if any(
-            _list_replaced(store, other, [path])
+            list_saves(store, other, [path])
             and not _is_newest(store.root / name / path, store.root / other / path)
             for other in store.list_names()
         )
@@ -87,11 +87,12 @@ def collect_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) -> N
 
 def restore_links(store: FolderStore, name: str, paths: Sequence[PurePath]) -> None:
     """Link a folder's saved files again. They must have been collected or merged."""
-    for path in _list_replaced(store, name, paths):
+    for path in list_saves(store, name, paths):
         PersistentPaths(store).swap_for_link(name, path)
 
 
-def _list_replaced(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[PurePath]:
+def list_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[PurePath]:
+    """Return the `paths` at which a file that was saved by a rename has replaced the link."""
     persistent = PersistentPaths(store)
     linked = persistent.read_linked_paths(name) if store.has(name) else []
     return [

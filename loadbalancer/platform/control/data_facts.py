@@ -138,7 +138,10 @@ async def _compare(
 
 def observe_running(service: Service) -> RunningService:
     pool = service.pool
-    return RunningService(pool.replica_set, service.desired, pool.running_spec, service.effective_config)
+    has_jobs = bool(service.jobs.list_instances())
+    return RunningService(
+        pool.replica_set, service.desired, pool.running_spec, service.effective_config, has_jobs
+    )
 
 
 async def inspect_switch(

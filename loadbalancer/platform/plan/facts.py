@@ -43,6 +43,7 @@ class RunningService(NamedTuple):
     desired: DesiredService
     spec: ServiceSpec
     config: EffectiveConfig
+    has_jobs: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -40,12 +40,13 @@ async def find_broken_links(services: Iterable[Service]) -> list[StatusProblem]:
 
 
 def _describe(service: Service, link: BrokenLink, *, is_used: bool) -> StatusProblem:
-    problem = f"a program has replaced the link `{link.path}` with a copy that only this version has"
+    problem = f"a program has replaced the link `{link.path}`, so new writes do not reach the stored data"
     if link.own_copy is None:
         problem = f"a program has deleted the link `{link.path}`, but not the data in {link.data}"
         hint = Remedies(Remedy("to restore the link, run", Command("restart", service=service.name)))
-    elif is_used:
-        # The exit of the last process may restore the link, and steps from before would then do harm.
+    elif is_used or _is_autoscaled(service):
+        # The exit of the last process may restore the link, and steps from before would then do harm. So
+        # would a request that wakes the service between two steps.
         hint = _advise_stop(service, link)
     else:
         hint = _advise_repair(link)
@@ -54,15 +55,18 @@ def _describe(service: Service, link: BrokenLink, *, is_used: bool) -> StatusPro
     return StatusProblem(Severity.WARN, title, problem, hint, services=(service.name,))
 
 
+def _is_autoscaled(service: Service) -> bool:
+    return service.pool.replica_set.options.scaling is not None
+
+
 def _advise_stop(service: Service, link: BrokenLink) -> Remedies:
     name = service.name or DEFAULT_SERVICE
     counts = [f"{name}.{process}=0" for process in service.pool.running_spec.process_types]
     steps = [Command("scale", counts)] if counts else []
     steps.append(Command("status", service=service.name))
 
-    is_autoscaled = service.pool.replica_set.options.scaling is not None
     return Remedies(
-        "first turn autoscaling off, by removing target-concurrency" if is_autoscaled else "",
+        "first turn autoscaling off, by removing target-concurrency" if _is_autoscaled(service) else "",
         Remedy("to get the steps of the repair, which takes the service down, run", *steps),
         _FILE_REPAIRS_ITSELF if link.is_file else "",
     )
@@ -72,7 +76,7 @@ def _advise_repair(link: BrokenLink) -> Remedies:
     data, copy = shlex.quote(str(link.data)), shlex.quote(str(link.own_copy))
     return Remedies(
         "" if link.is_file else _DIRECTORY_IS_MERGED,
-        f"to use the stored data, move {copy} elsewhere",
+        f"to use the stored data, move {copy} elsewhere on the server",
         f"to use only the copy instead, move {data} elsewhere, and then {copy} into its place",
         _MOVE_JOURNALS if link.is_file else "",
         "then `scale` each process type up again",

@@ -366,3 +366,63 @@ def test_file_that_the_program_saves_by_renaming_outlasts_deployments_and_a_roll
 
         assert_succeeds(loadbalancer("rollback", "--service", "shop", "--url", url_of(lb)))
         assert get(lb, "/4").body == b"1234"
+
+
+def asks_about_rename(result):
+    return "saves db.json by a rename" in result.stdout + result.stderr
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("replicas = 2", "replicas = 1"),
+        ("", "replicas = 2"),
+        ("", 'update-order = "start-first"'),
+        ("", 'release-command = "true"'),
+        ("", 'process.worker.command = "sleep 600"'),
+        ('cron.nightly = { schedule = "0 3 * * *", command = "true" }', ""),
+    ],
+)
+def test_up_asks_before_two_versions_save_one_file_by_a_rename(tmp_path, before, after):
+    table = TABLE.replace("replicas = 1", 'persist = "db.json"')
+    program = RENAMING_APP.replace("FILE", "db.json")
+
+    with LoadBalancer(replicas=1) as lb:
+        write_files(tmp_path, {"app.py": program, "lb.toml": table + before})
+        assert_succeeds(run_in(tmp_path, lb, "up"))
+
+        write_files(tmp_path, {"new.py": "", "lb.toml": table + after})
+        assert not asks_about_rename(run_in(tmp_path, lb, "up", "--dry-run"))
+
+        get(lb, "/1")
+        refused = run_in(tmp_path, lb, "up")
+        assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
+        assert asks_about_rename(refused)
+
+        # With the same code, both versions share a folder.
+        (tmp_path / "new.py").unlink()
+        assert not asks_about_rename(run_in(tmp_path, lb, "up", "--dry-run"))
+
+
+@pytest.mark.parametrize("cause", ["job", 'update-order = "start-first"', 'release-command = "true"'])
+def test_deploy_and_rollback_ask_before_two_versions_save_one_file_by_a_rename(tmp_path, cause):
+    table = f'{TABLE}persist = "db.json"\n{cause.removeprefix("job")}'
+    shop = write_files(tmp_path, {"app.py": RENAMING_APP.replace("FILE", "db.json"), "lb.toml": table})
+
+    with LoadBalancer(replicas=1) as lb:
+        service = ("--service", "shop", "--url", url_of(lb))
+        assert_succeeds(run_in(shop, lb, "up"))
+        write_files(shop, {"new.py": ""})
+        assert_succeeds(run_in(shop, lb, "up"))
+        if cause == "job":
+            assert_succeeds(loadbalancer("run", "--detach", *service, "--", "sleep", "600"))
+        get(lb, "/1")
+
+        # A rollback runs no release command.
+        assert asks_about_rename(loadbalancer("rollback", *service)) != cause.startswith("release")
+
+        get(lb, "/2")
+        refused = loadbalancer("deploy", "--folder", str(shop), *service)
+        assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
+        assert asks_about_rename(refused)
+        assert_succeeds(loadbalancer("deploy", "--command", f"{PYTHON} app.py", "--bake", "0", *service))

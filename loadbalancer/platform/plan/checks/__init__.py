@@ -15,6 +15,7 @@ A check is a function that yields `Finding`s. To add one, write it in the module
 - `containers`: the files that stay behind with their containers.
 - `renaming`: the data that stays with a service's former name.
 - `writers`: two instances that write to the same data.
+- `split_saves`: two versions that each save their own copy of a persistent file.
 - `replicas`: what is lost with the replicas that a change replaces.
 - `versions`: what is unusual about the new or the restored version.
 - `options`: the settings that will not have the effect that they seem to have.

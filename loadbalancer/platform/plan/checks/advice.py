@@ -23,8 +23,8 @@ MAX_LISTED_PATHS = 10
 """A sentence names no more paths. A line to paste has all of them."""
 
 REPLACED_LINK_ADVICE = (
-    "`status` says how to repair the link; if your program itself replaces that path, move it into another "
-    "directory, with any journal such as a -wal file, and name that directory in persist"
+    "`status` says how to repair the link; if your program itself replaces that path, make it keep the file "
+    "in a directory such as `data/`, move it there with any journal such as a -wal file, and persist that"
 )
 
 

@@ -60,9 +60,14 @@ def check_persistent_paths(
 
     if planned is None or not _changes_folder(entry, data.running, planned):
         yield from check_same_folder(entry.name, persist, disposable, own)
-    elif entry.project or planned.files != data.running.files:
-        # Outside a project, a rebuild that would lose files is skipped, and so only another folder counts.
+    elif gets_new_folder(entry, data.running, planned):
         yield from check_new_folder(entry.name, persist, disposable, own)
+
+
+def gets_new_folder(entry: ServiceEntry, running: ServiceSpec, planned: ServiceSpec) -> bool:
+    # Outside a project, a rebuild that would lose files is skipped, and so only another folder counts.
+    is_certain = bool(entry.project) or planned.files != running.files
+    return is_certain and _changes_folder(entry, running, planned)
 
 
 def _check_removed_path(entry: ServiceEntry, text: str) -> Finding:

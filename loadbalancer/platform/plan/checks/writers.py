@@ -41,7 +41,7 @@ def check_edit(_plan: ChangePlan, edit: Edit) -> Sequence[Finding]:
 
     desired, options = edit.observed.desired, edit.entry.options
     spec = _predict_spec(get_spec(desired.current_version if desired else None), edit.spec)
-    for process, count in _count_replicas(edit).items():
+    for process, count in count_replicas(edit).items():
         if count <= 1 or process not in spec.process_types or _may_keep_sharing(desired, spec, process):
             continue
 
@@ -60,7 +60,7 @@ def _predict_spec(old: ServiceSpec, new: ServiceSpec) -> ServiceSpec:
     return new
 
 
-def _count_replicas(edit: Edit) -> dict[str, int]:
+def count_replicas(edit: Edit) -> dict[str, int]:
     """Return the replica count of each process type. One from `scale` stays, unless `replicas` is edited."""
     desired, options = edit.observed.desired, edit.entry.options
     if desired is None:
@@ -139,7 +139,7 @@ def check_second_process(plan: ChangePlan) -> Iterator[Finding]:
         if (edit := edits.get(name)) is None:
             count, folder = plan.request.replicas[name].counts.get(WEB, 0), service.spec.files
         else:
-            count, folder = _count_replicas(edit).get(WEB, 0), (edit.new_spec or service.spec).files
+            count, folder = count_replicas(edit).get(WEB, 0), (edit.new_spec or service.spec).files
             if edit.entry.options.target_concurrency and service.replica_set.options.scaling is None:
                 count = edit.entry.options.max_replicas
 
