@@ -13,7 +13,7 @@ from loadbalancer.artifacts.backup.selection import ServiceData, format_exclusio
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.backup_driver import DataLookup
 
-_STARTS_EMPTY = "will be empty, apart from any files that the version itself has there"
+_STARTS_EMPTY = "will be empty, except for the version's own files"
 
 
 @dataclass(frozen=True, slots=True)

@@ -198,8 +198,9 @@ def _plan_deployment(parsed: DeploymentRequest) -> Target:
     return Target(service.desired.current_version, planned.get_version(planned.deployments[-1].new))
 
 
-async def _check_deployment(control: Control, target: Target) -> Sequence[Finding]:
-    change = ChangeRequest(Trigger.DEPLOY, targets={current_controller().published.name: target})
+async def _check_deployment(control: Control, parsed: DeploymentRequest, target: Target) -> Sequence[Finding]:
+    targets = {current_controller().published.name: target}
+    change = ChangeRequest(Trigger.DEPLOY, targets=targets, has_before=bool(parsed.before))
     return (await control.planner.plan(change)).findings
 
 
@@ -247,11 +248,11 @@ def add_deployment_endpoints(app: Quart, control: Control) -> None:
         if query.check:
             target = _plan_deployment(parsed)
             forecast = forecast_switch(current_service().pool.replica_set, target.version)
-            return respond_with_plan(await _check_deployment(control, target), forecast)
+            return respond_with_plan(await _check_deployment(control, parsed, target), forecast)
 
         service, key = current_service(), await read_idempotency_key()
         if not service.desired.is_retry(key):
-            require_consent(await _check_deployment(control, _plan_deployment(parsed)), query.consent)
+            require_consent(await _check_deployment(control, parsed, _plan_deployment(parsed)), query.consent)
             control.manager.record_consent([current_controller().published.name], query.consent)
             service.accepted_loss.record(query.consent)
         return _respond_with_deployment((await service.deployer.deploy(parsed, key)).as_dict(), 202)

@@ -83,6 +83,7 @@ class ChangeRequest:
         declining_web: The names of the `services` whose table says `web = false`.
         built: The names of those whose image `up` builds.
         notices: What the loader has found in the file.
+        has_before: Whether a deployment comes with a `--before` command.
     """
 
     trigger: Trigger
@@ -97,6 +98,7 @@ class ChangeRequest:
     declining_web: Collection[str] = ()
     built: Collection[str] = ()
     notices: Sequence[Finding] = ()
+    has_before: bool = False
 
 
 @dataclass(frozen=True, slots=True)

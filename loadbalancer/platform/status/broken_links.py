@@ -12,13 +12,16 @@ from loadbalancer.errors import BackendError
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.status.summary import Severity, StatusProblem
 
-_FILE_REPAIRS_ITSELF = (
-    "a file that is not a database may need no repair: when the processes stop, the newer of the two becomes "
-    "the data, and an older copy goes to the directory `conflicts`"
+_SUSPEND_AUTOSCALING = "first remove target-concurrency and run `up`, and put the key back after the repair"
+
+_STOP_MAY_REPAIR_FILE = (
+    "unless the file is a database, the stop may be enough: the newer of the copy and the stored file "
+    "becomes the data, and an older copy goes to the directory `conflicts`"
 )
 
+_FILE_IS_NOT_MERGED = "only the copy has what was written since the link was replaced"
 _DIRECTORY_IS_MERGED = (
-    "the stored data has gained the copy's new files, and those that differ are in the directory `conflicts`"
+    "the stored data has gained the copy's new files; if both have a file, the stored one stays"
 )
 
 # SQLite would apply a journal that stays behind to the database that takes the old one's place.
@@ -40,13 +43,13 @@ async def find_broken_links(services: Iterable[Service]) -> list[StatusProblem]:
 
 
 def _describe(service: Service, link: BrokenLink, *, is_used: bool) -> StatusProblem:
-    problem = f"a program has replaced the link `{link.path}`, so new writes do not reach the stored data"
+    problem = f"a program has replaced the link `{link.path}` with a copy, so the stored data gets no writes"
     if link.own_copy is None:
         problem = f"a program has deleted the link `{link.path}`, but not the data in {link.data}"
         hint = Remedies(Remedy("to restore the link, run", Command("restart", service=service.name)))
     elif is_used or _is_autoscaled(service):
-        # The exit of the last process may restore the link, and steps from before would then do harm. So
-        # would a request that wakes the service between two steps.
+        # Moving files is safe only while nothing runs or can wake. The last process to exit may also restore
+        # the link, which would make the steps wrong.
         hint = _advise_stop(service, link)
     else:
         hint = _advise_repair(link)
@@ -66,16 +69,16 @@ def _advise_stop(service: Service, link: BrokenLink) -> Remedies:
     steps.append(Command("status", service=service.name))
 
     return Remedies(
-        "first turn autoscaling off, by removing target-concurrency" if _is_autoscaled(service) else "",
-        Remedy("to get the steps of the repair, which takes the service down, run", *steps),
-        _FILE_REPAIRS_ITSELF if link.is_file else "",
+        _SUSPEND_AUTOSCALING if _is_autoscaled(service) else "",
+        Remedy("to stop the service and see how to repair the link, run", *steps),
+        _STOP_MAY_REPAIR_FILE if link.is_file else "",
     )
 
 
 def _advise_repair(link: BrokenLink) -> Remedies:
     data, copy = shlex.quote(str(link.data)), shlex.quote(str(link.own_copy))
     return Remedies(
-        "" if link.is_file else _DIRECTORY_IS_MERGED,
+        _FILE_IS_NOT_MERGED if link.is_file else _DIRECTORY_IS_MERGED,
         f"to use the stored data, move {copy} elsewhere on the server",
         f"to use only the copy instead, move {data} elsewhere, and then {copy} into its place",
         _MOVE_JOURNALS if link.is_file else "",

@@ -171,7 +171,7 @@ def test_job_that_deletes_or_replaces_a_link_does_not_go_unnoticed(tmp_path: Pat
         advice = loadbalancer("status", *shop).stderr
         assert "loadbalancer scale shop.web=0" in advice
         assert "database" not in advice
-        assert "autoscaling" not in advice
+        assert "target-concurrency" not in advice
 
         assert_succeeds(loadbalancer("scale", "shop.web=0", "--url", url_of(lb)))
         advice = loadbalancer("status", *shop).stderr
@@ -186,20 +186,24 @@ def test_job_that_deletes_or_replaces_a_link_does_not_go_unnoticed(tmp_path: Pat
         assert "has deleted the link `media`" in loadbalancer("status", *shop).stderr
 
         assert_succeeds(loadbalancer("run", *shop, "--", "sh", "-c", "cp db.sqlite3 new; mv new db.sqlite3"))
-        assert "not a database may need no repair" in loadbalancer("status", *shop).stderr
+        assert "the stop may be enough" in loadbalancer("status", *shop).stderr
         assert_succeeds(loadbalancer("scale", *shop, "0"))
         advice = loadbalancer("status", *shop).stderr
         assert "together with its -wal" in advice
-        assert "has gained" not in advice
+        assert "copy has what was written since" in advice
 
 
 def test_repair_of_a_link_begins_with_the_end_of_autoscaling(tmp_path: Path) -> None:
     with LoadBalancer(replicas=1) as lb:
-        assert_succeeds(up(lb, tmp_path, 0, f"{PERSIST}\ntarget-concurrency = 5"))
+        assert_succeeds(up(lb, tmp_path, 0, f"{PERSIST}\ntarget-concurrency = 5\nmin-replicas = 0"))
         shop = ("--url", url_of(lb), "--service", "shop")
 
         assert_succeeds(loadbalancer("run", *shop, "--", "sh", "-c", "rm media; mkdir media"))
-        assert "removing target-concurrency" in loadbalancer("status", *shop).stderr
+        assert "remove target-concurrency" in loadbalancer("status", *shop).stderr
+
+        # A request could wake the service in the middle of the repair.
+        assert_succeeds(loadbalancer("scale", *shop, "0"))
+        assert "remove target-concurrency" in loadbalancer("status", *shop).stderr
 
 
 def test_renamed_project_takes_its_data_along(tmp_path: Path) -> None:
@@ -401,6 +405,7 @@ def test_up_asks_before_two_versions_save_one_file_by_a_rename(tmp_path, before,
 
         # With the same code, both versions share a folder.
         (tmp_path / "new.py").unlink()
+        write_files(tmp_path, {"lb.toml": table.replace("-S app.py", "app.py") + after})
         assert not asks_about_rename(run_in(tmp_path, lb, "up", "--dry-run"))
 
 
@@ -425,4 +430,30 @@ def test_deploy_and_rollback_ask_before_two_versions_save_one_file_by_a_rename(t
         refused = loadbalancer("deploy", "--folder", str(shop), *service)
         assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
         assert asks_about_rename(refused)
+
+        # Other variables need another build, and so another folder.
+        assert asks_about_rename(loadbalancer("deploy", "--env", "A=1", *service))
         assert_succeeds(loadbalancer("deploy", "--command", f"{PYTHON} app.py", "--bake", "0", *service))
+
+
+def test_question_about_a_rename_follows_what_would_run(tmp_path):
+    table = f'{TABLE}persist = "db.json"\n'
+    worker = 'process.worker.command = "sleep 600"'
+    program = RENAMING_APP.replace("FILE", "db.json")
+    shop = write_files(tmp_path, {"app.py": program, "lb.toml": table + worker})
+
+    with LoadBalancer(replicas=1) as lb:
+        service = ("--service", "shop", "--url", url_of(lb))
+        deploy = ("deploy", "--folder", str(shop), *service)
+        assert_succeeds(run_in(shop, lb, "up"))
+        write_files(shop, {"new.py": "", "lb.toml": table})
+        assert_succeeds(run_in(shop, lb, "up"))
+
+        get(lb, "/1")
+        assert asks_about_rename(loadbalancer("rollback", *service))
+        assert asks_about_rename(loadbalancer(*deploy, "--before", "true"))
+
+        write_files(shop, {"Procfile": "release: true", "lb.toml": table + 'procfile = "Procfile"'})
+        assert_succeeds(run_in(shop, lb, "up"))
+        get(lb, "/2")
+        assert asks_about_rename(loadbalancer(*deploy))

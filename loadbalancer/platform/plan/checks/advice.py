@@ -23,8 +23,8 @@ MAX_LISTED_PATHS = 10
 """A sentence names no more paths. A line to paste has all of them."""
 
 REPLACED_LINK_ADVICE = (
-    "`status` says how to repair the link; if your program itself replaces that path, make it keep the file "
-    "in a directory such as `data/`, move it there with any journal such as a -wal file, and persist that"
+    "`status` says how to repair the link; if your program itself replaces that path, persist a directory "
+    "such as `data/` instead, and move the path into it, with any journal such as a -wal file"
 )
 
 

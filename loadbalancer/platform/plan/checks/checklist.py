@@ -86,7 +86,7 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_each_switch(volumes.refuse_rollback), {Trigger.ROLLBACK}),
     (_each_switch(volumes.check_switch), _ALL),
     (_each_switch(folders.check_switch), _ALL),
-    (_each_switch(split_saves.check_switch), _ALL),
+    (_once(split_saves.check_switches), _ALL),
     (_each_switch(replicas.check_switch), _ALL),
     (_each_switch(writers.check_deployed_types), {Trigger.DEPLOY}),
     (_once(access.check_deployment), {Trigger.DEPLOY}),

@@ -58,16 +58,11 @@ def check_persistent_paths(
     seeded = [text for text in data.own.seeded if PersistentPath.parse(text).path not in inherited]
     own, disposable = replace(data.own, unlinked=unlinked, seeded=seeded), entry.options.disposable
 
-    if planned is None or not _changes_folder(entry, data.running, planned):
+    if planned is None or not changes_folder(entry, data.running, planned):
         yield from check_same_folder(entry.name, persist, disposable, own)
-    elif gets_new_folder(entry, data.running, planned):
+    elif entry.project or planned.files != data.running.files:
+        # Outside a project, a rebuild that would lose files is skipped, and so only another folder counts.
         yield from check_new_folder(entry.name, persist, disposable, own)
-
-
-def gets_new_folder(entry: ServiceEntry, running: ServiceSpec, planned: ServiceSpec) -> bool:
-    # Outside a project, a rebuild that would lose files is skipped, and so only another folder counts.
-    is_certain = bool(entry.project) or planned.files != running.files
-    return is_certain and _changes_folder(entry, running, planned)
 
 
 def _check_removed_path(entry: ServiceEntry, text: str) -> Finding:
@@ -89,7 +84,7 @@ def _describe_removal(text: str, persist: Sequence[str]) -> str:
     return f"`{text}` is no longer in persist, so new code starts without it; it stays on the server"
 
 
-def _changes_folder(entry: ServiceEntry, running: ServiceSpec, planned: ServiceSpec) -> bool:
+def changes_folder(entry: ServiceEntry, running: ServiceSpec, planned: ServiceSpec) -> bool:
     # Until the code is uploaded, the planned version has no folder, and only its digest tells.
     is_same_folder = planned.files == running.files or (bool(planned.code) and not planned.files)
     if planned.code != running.code or not is_same_folder:

@@ -6,39 +6,53 @@ last discards the other's changes.
 
 from collections.abc import Iterator, Sequence
 
+from loadbalancer.api.advice import cite_page
 from loadbalancer.api.findings import Finding, Kind
+from loadbalancer.platform.deploy.version_folder import needs_rebuild
 from loadbalancer.platform.plan.change import ChangePlan, Edit
 from loadbalancer.platform.plan.checks.advice import list_paths
-from loadbalancer.platform.plan.checks.persistent_paths import gets_new_folder
+from loadbalancer.platform.plan.checks.persistent_paths import changes_folder
 from loadbalancer.platform.plan.checks.writers import count_replicas
 from loadbalancer.platform.plan.facts import RunningService, Switch
 
 _REMEDIES = (
-    "to avoid that for good, make the program keep it in a directory such as `data/`, and persist that",
-    "a single replica that stops first is also safe, without a worker, a job or release-command",
+    "to avoid that, move the file into a persistent directory, as "
+    f"{cite_page('docs/guides/data.md#files-that-are-saved-by-a-rename')} shows",
+    "or use one replica that stops first, and no worker, cron job, running job or release command",
 )
 
 
 def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     service, data, new = plan.facts.running.get(edit.name), plan.facts.data[edit.name], edit.new_spec
-    if service is None or new is None or not gets_new_folder(edit.entry, data.running, new):
+    if service is None or new is None or not changes_folder(edit.entry, data.running, new):
         return
 
     options = edit.entry.options
-    has_more = len(new.process_types) > 1 or sum(count_replicas(edit).values()) > 1
-    starts_early = has_more or options.start_first_types or _has_release(service, options.release_command)
+    processes = max(len(new.process_types), sum(count_replicas(edit).values()))
+    starts_early = (
+        processes > 1 or options.start_first_types or _has_release(service, options.release_command)
+    )
     if _may_overlap(service, starts_early=bool(starts_early)):
         yield from _describe(edit.name, data.own.saved_by_rename)
 
 
-def check_switch(switch: Switch) -> Iterator[Finding]:
-    service = switch.service
-    if switch.running.spec.files == switch.target.spec.files:
+def check_switches(plan: ChangePlan) -> Iterator[Finding]:
+    for switch in plan.facts.switches:
+        yield from _check_switch(switch, has_before=plan.request.has_before)
+
+
+def _check_switch(switch: Switch, *, has_before: bool) -> Iterator[Finding]:
+    service, old, new = switch.service, switch.running.spec, switch.target.spec
+    options = service.config.operation
+
+    # A rollback runs no command.
+    is_deployment = not switch.is_rollback
+    is_rebuilt = is_deployment and needs_rebuild(old, new, options.build_command or "")
+    has_command = is_deployment and (has_before or _has_release(service, options.release_command))
+    if old.files == new.files and not is_rebuilt:
         return
 
-    has_more = len(switch.target.spec.process_types) > 1
-    has_release = not switch.is_rollback and _has_release(service, service.config.operation.release_command)
-    starts_early = has_more or service.replica_set.options.start_first or has_release
+    starts_early = len(new.process_types) > 1 or service.replica_set.options.start_first or has_command
     if _may_overlap(service, starts_early=bool(starts_early)):
         yield from _describe(switch.name, switch.folder.saved_by_rename)
 
@@ -59,7 +73,7 @@ def _may_overlap(service: RunningService, *, starts_early: bool) -> bool:
         return True
 
     count = sum(replica.should_run for replica in service.replica_set.all_replicas)
-    return count > 1 or (count == 1 and starts_early)
+    return count > 1 or starts_early
 
 
 def _describe(name: str, paths: Sequence[str]) -> Iterator[Finding]:
