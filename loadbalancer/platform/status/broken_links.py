@@ -19,7 +19,11 @@ _STOP_MAY_REPAIR_FILE = (
     "becomes the data, and an older copy goes to the directory `conflicts`"
 )
 
-_FILE_IS_NOT_MERGED = "only the copy has what was written since the link was replaced"
+_FILE_IS_NOT_MERGED = (
+    "compare the two files first, because either may have writes that the other lacks: a program keeps "
+    "writing to the stored file until it opens the path again"
+)
+
 _DIRECTORY_IS_MERGED = (
     "the stored data has gained the copy's new files; if both have a file, the stored one stays"
 )
@@ -43,7 +47,7 @@ async def find_broken_links(services: Iterable[Service]) -> list[StatusProblem]:
 
 
 def _describe(service: Service, link: BrokenLink, *, is_used: bool) -> StatusProblem:
-    problem = f"a program has replaced the link `{link.path}` with a copy, so the stored data gets no writes"
+    problem = f"a program has replaced the link `{link.path}` with a copy that only this version has"
     if link.own_copy is None:
         problem = f"a program has deleted the link `{link.path}`, but not the data in {link.data}"
         hint = Remedies(Remedy("to restore the link, run", Command("restart", service=service.name)))

@@ -190,7 +190,7 @@ def test_job_that_deletes_or_replaces_a_link_does_not_go_unnoticed(tmp_path: Pat
         assert_succeeds(loadbalancer("scale", *shop, "0"))
         advice = loadbalancer("status", *shop).stderr
         assert "together with its -wal" in advice
-        assert "copy has what was written since" in advice
+        assert "either may have writes that the other lacks" in advice
 
 
 def test_repair_of_a_link_begins_with_the_end_of_autoscaling(tmp_path: Path) -> None:

@@ -59,7 +59,7 @@ def advise_on_written_data(
         places = ", ".join(f"{directory / UPLOAD_DIRECTORY}/" for directory in suffixes)
         keeping = Remedy(
             f"keeping a directory of the code would hide later versions, so make the program use {places}, "
-            f"set `{line}`, and run",
+            f"also in the URLs that it has stored, set `{line}`, and run",
             Command("pause", ["--maintenance"], name),
             Command("exec", ["--", "sh", "-c", format_upload_move(suffixes)], name),
             Command("up"),

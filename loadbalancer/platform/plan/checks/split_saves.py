@@ -18,7 +18,8 @@ from loadbalancer.platform.plan.facts import RunningService, Switch
 _REMEDIES = (
     "to avoid that, move the file into a persistent directory, as "
     f"{cite_page('docs/guides/data.md#files-that-are-saved-by-a-rename')} shows",
-    "or use one replica that stops first, and no worker, cron job, running job or release command",
+    "or first `scale` down to one replica that stops first, and have no worker, cron job, running job, "
+    "release command or --before",
 )
 
 
