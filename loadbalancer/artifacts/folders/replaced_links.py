@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePath
 
-from loadbalancer.artifacts.folders.file_kinds import SQLITE_HEADER, list_journals
+from loadbalancer.artifacts.folders.file_kinds import SQLITE_HEADER, is_database, list_journals
 from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.artifacts.folders.written_files import WrittenFiles
@@ -102,6 +102,21 @@ def list_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list
         and persistent.has_own_copy(name, path)
         and WrittenFiles(store, name).is_written(path)
         and all(map(_is_single_file, (store.root / name / path, persistent.locate(path))))
+    ]
+
+
+def list_possible_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[PurePath]:
+    """Return the `paths` at which a folder has written a file that was never a link there, so that nothing
+    shows whether the program saves it by a rename.
+    """
+    saves = list_saves(store, name, paths)
+    files = {path: store.root / name / path for path in paths if path not in saves}
+    return [
+        path
+        for path, file in files.items()
+        if file.is_file()
+        and not (file.is_symlink() or is_database(file))
+        and WrittenFiles(store, name).is_written(path)
     ]
 
 

@@ -4,10 +4,11 @@ Such a save replaces the link in one version's folder. The other version does no
 last discards the other's changes.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from loadbalancer.api.advice import cite_page
 from loadbalancer.api.findings import Finding, Kind
+from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.platform.deploy.version_folder import needs_rebuild
 from loadbalancer.platform.plan.change import ChangePlan, Edit
 from loadbalancer.platform.plan.checks.advice import list_paths
@@ -34,7 +35,7 @@ def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
         processes > 1 or options.start_first_types or _has_release(service, options.release_command)
     )
     if _may_overlap(service, starts_early=bool(starts_early)):
-        yield from _describe(edit.name, data.own.saved_by_rename)
+        yield from _describe(edit.name, data.own)
 
 
 def check_switches(plan: ChangePlan) -> Iterator[Finding]:
@@ -55,7 +56,7 @@ def _check_switch(switch: Switch, *, has_before: bool) -> Iterator[Finding]:
 
     starts_early = len(new.process_types) > 1 or service.replica_set.options.start_first or has_command
     if _may_overlap(service, starts_early=bool(starts_early)):
-        yield from _describe(switch.name, switch.folder.saved_by_rename)
+        yield from _describe(switch.name, switch.folder)
 
 
 def _has_release(service: RunningService, configured: str | None) -> bool:
@@ -77,10 +78,13 @@ def _may_overlap(service: RunningService, *, starts_early: bool) -> bool:
     return count > 1 or starts_early
 
 
-def _describe(name: str, paths: Sequence[str]) -> Iterator[Finding]:
-    if paths:
-        summary = (
-            f"the program saves {list_paths(paths)} by a rename, so while both versions run, one can "
-            "discard the other's saves"
-        )
+def _describe(name: str, data: FolderData) -> Iterator[Finding]:
+    risk = "while both versions run, one can discard the other's saves"
+    if data.saved_by_rename:
+        summary = f"the program saves {list_paths(data.saved_by_rename)} by a rename, so {risk}"
         yield Finding(Kind.SPLITS_DATA, name, summary, _REMEDIES, cost="data")
+
+    if data.maybe_saved_by_rename:
+        summary = f"if the program saves {list_paths(data.maybe_saved_by_rename)} by a rename, then {risk}"
+        remedies = ["if it writes in place, nothing is lost, and you are asked only once", *_REMEDIES]
+        yield Finding(Kind.SPLITS_DATA, name, summary, remedies, cost="data")
