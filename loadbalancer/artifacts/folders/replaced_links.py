@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePath
 
-from loadbalancer.artifacts.folders.file_kinds import SQLITE_HEADER, is_database, list_journals
+from loadbalancer.artifacts.folders.file_kinds import SQLITE_HEADER, list_journals
 from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.artifacts.folders.written_files import WrittenFiles
@@ -115,7 +115,8 @@ def list_possible_saves(store: FolderStore, name: str, paths: Sequence[PurePath]
         path
         for path, file in files.items()
         if file.is_file()
-        and not (file.is_symlink() or is_database(file))
+        and not file.is_symlink()
+        and _is_single_file(file)
         and WrittenFiles(store, name).is_written(path)
     ]
 

@@ -461,20 +461,20 @@ def test_question_about_a_rename_follows_what_would_run(tmp_path):
 
 def test_up_asks_once_about_a_file_that_joins_persist(tmp_path):
     table = TABLE.replace("replicas = 1", "replicas = 2")
-    persist = 'persist = ["db.json", "db.sqlite3", "media/", "unused.json"]'
+    persist = 'persist = ["orders.db", "db.sqlite3", "media/", "unused.json"]'
     write_files(tmp_path, {"app.py": APP.replace("MODE", "delete"), "unused.json": "", "lb.toml": table})
 
     with LoadBalancer(replicas=1) as lb:
         assert_succeeds(run_in(tmp_path, lb, "up"))
         get(lb, "/1")
-        (find_folder(lb) / "db.json").write_text("1")
+        (find_folder(lb) / "orders.db").write_text("1")
 
         write_files(tmp_path, {"new.py": "", "lb.toml": table + persist})
         refused = run_in(tmp_path, lb, "up")
         assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
-        assert "if the program saves db.json by a rename" in refused.stdout + refused.stderr
+        assert "if the program saves orders.db by a rename" in refused.stdout + refused.stderr
         assert_succeeds(run_in(tmp_path, lb, "up", "--yes"))
 
-        (find_folder(lb) / "db.json").write_text("2")
+        (find_folder(lb) / "orders.db").write_text("2")
         write_files(tmp_path, {"newer.py": ""})
         assert_succeeds(run_in(tmp_path, lb, "up"))

@@ -16,11 +16,9 @@ from loadbalancer.platform.plan.checks.persistent_paths import changes_folder
 from loadbalancer.platform.plan.checks.writers import count_replicas
 from loadbalancer.platform.plan.facts import RunningService, Switch
 
-_REMEDIES = (
+_REMEDY = (
     "to avoid that, move the file into a persistent directory, as "
-    f"{cite_page('docs/guides/data.md#files-that-are-saved-by-a-rename')} shows",
-    "or first `scale` down to one replica that stops first, and have no worker, cron job, running job, "
-    "release command or --before",
+    f"{cite_page('docs/guides/data.md#files-that-are-saved-by-a-rename')} shows"
 )
 
 
@@ -82,9 +80,9 @@ def _describe(name: str, data: FolderData) -> Iterator[Finding]:
     risk = "while both versions run, one can discard the other's saves"
     if data.saved_by_rename:
         summary = f"the program saves {list_paths(data.saved_by_rename)} by a rename, so {risk}"
-        yield Finding(Kind.SPLITS_DATA, name, summary, _REMEDIES, cost="data")
+        yield Finding(Kind.SPLITS_DATA, name, summary, [_REMEDY], cost="data")
 
     if data.maybe_saved_by_rename:
         summary = f"if the program saves {list_paths(data.maybe_saved_by_rename)} by a rename, then {risk}"
-        remedies = ["if it writes in place, nothing is lost, and you are asked only once", *_REMEDIES]
+        remedies = [_REMEDY, "if it writes in place, both use the same file, and you are asked only once"]
         yield Finding(Kind.SPLITS_DATA, name, summary, remedies, cost="data")
