@@ -106,11 +106,10 @@ def list_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list
 
 
 def list_possible_saves(store: FolderStore, name: str, paths: Sequence[PurePath]) -> list[PurePath]:
-    """Return the `paths` at which a folder has written a file that was never a link there, so that nothing
-    shows whether the program saves it by a rename.
+    """Return the `paths` at which a folder has written a file of its own, which the program may save by a
+    rename. Only for those that `list_saves` returns too is that certain.
     """
-    saves = list_saves(store, name, paths)
-    files = {path: store.root / name / path for path in paths if path not in saves}
+    files = {path: store.root / name / path for path in paths}
     return [
         path
         for path, file in files.items()

@@ -84,5 +84,8 @@ def _describe(name: str, data: FolderData) -> Iterator[Finding]:
 
     if data.maybe_saved_by_rename:
         summary = f"if the program saves {list_paths(data.maybe_saved_by_rename)} by a rename, then {risk}"
-        remedies = [_REMEDY, "if it writes in place, both use the same file, and you are asked only once"]
+        remedies = [
+            _REMEDY,
+            "if the program writes the file in place, nothing is lost; you are asked only once",
+        ]
         yield Finding(Kind.SPLITS_DATA, name, summary, remedies, cost="data")
