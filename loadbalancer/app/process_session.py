@@ -75,7 +75,7 @@ async def run_standalone(
     own = context.settings
     file = context.configuration.file
     with claim_state(
-        get_state_folder(), own.fleet, own.host, own.port, file, released.state_slot
+        get_state_folder(), own.fleet, own.host, own.port, file, released.state_slot, fresh=own.fresh
     ) as location:
         supervisor = ProcessSupervisor(
             context.rng, location.get_shim_address(own.fleet), _get_keep_seconds(context)

@@ -2,13 +2,17 @@
 
 import json
 import shlex
+import subprocess
 from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.artifacts.folders.store import PERSISTENT_DIRECTORY
 from loadbalancer.backends.process.state_location import claim_state
+from loadbalancer.errors import BackendError
+from tests.support.folders import write_files
 
 
 def start(folder: Path, port: int, config: Path | None = None, host: str = "127.0.0.1") -> Path:
@@ -79,3 +83,31 @@ def test_warning_requires_a_version_other_than_the_sample(
     with capture_logs() as records:
         start(tmp_path, 81)
     assert bool(records) is warns
+
+
+@pytest.fixture
+def with_data(tmp_path):
+    """The state file of a service that has last run on port 80, and has a persistent file."""
+    with claim_state(tmp_path, "default", "127.0.0.1", 80, None) as location:
+        (file := location.get_file("default.shop")).touch()
+    write_files(file.with_suffix(".folders") / PERSISTENT_DIRECTORY, {"orders.json": "[]"})
+    return file
+
+
+def test_start_at_another_address_is_refused_until_the_data_is_moved(tmp_path, with_data):
+    for _ in range(2):  # A supervisor starts the load balancer again.
+        with pytest.raises(BackendError, match=r"port 80 of 127\.0\.0\.1") as refusal:
+            start(tmp_path, 81)
+
+    subprocess.run(["sh", "-c", str(refusal.value).partition("start again: ")[2]], check=True)
+    with claim_state(tmp_path, "default", "127.0.0.1", 81, None) as location:
+        assert location.get_file("default.shop") == with_data
+
+
+def test_a_separate_server_starts_beside_the_data(tmp_path, with_data):
+    with claim_state(tmp_path, "default", "127.0.0.1", 80, None):
+        start(tmp_path, 81)
+    with claim_state(tmp_path, "other", "127.0.0.1", 82, None):
+        pass
+    with claim_state(tmp_path, "default", "127.0.0.1", 83, None, fresh=True) as location:
+        assert location.get_file("default.shop") != with_data
