@@ -7,11 +7,13 @@ no configuration, and one directory may hold the files of both staging and produ
 import glob
 import os
 import re
+import stat
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.backup.recognition import is_backup
 from loadbalancer.artifacts.dockerignore import is_in_build_context
 from loadbalancer.artifacts.folder_depth import walk_folder
 from loadbalancer.config.values.text_file import NotTextError, read_text, read_toml
@@ -70,13 +72,14 @@ class WithheldFiles:
         }
 
     def check_build_context(self, dockerfile: Path) -> None:
-        """Raise `ValueError` if a build of the directory could copy a secret file into the image.
+        """Raise `ValueError` if a build of the directory could copy a secret file or a backup into the image.
 
         This applies even if the Dockerfile does not copy the file. Knowing that would take a Dockerfile
         parser, whereas the user needs only one line in `.dockerignore`.
         """
-        for directory, subdirectories, _ in walk_folder(self._top):
+        for directory, subdirectories, files in walk_folder(self._top):
             self._inspect_directory(directory)
+            self._secrets.update(filter(_is_backup_file, (directory / name for name in files)))
             relative = directory.relative_to(self._top)
             subdirectories[:] = [
                 name
@@ -126,6 +129,14 @@ class WithheldFiles:
         return sorted(
             path.relative_to(self._top).as_posix() for path in spellings if self._top in path.parents
         )
+
+
+def _is_backup_file(path: Path) -> bool:
+    with suppress(OSError):  # The builder cannot read the file either.
+        if stat.S_ISREG(path.lstat().st_mode):
+            with path.open("rb") as file:
+                return is_backup(file)
+    return False
 
 
 def _identify(path: str | Path) -> tuple[int, int] | None:

@@ -4,6 +4,7 @@ The modules, in reading order:
 
 - `format`: the manifest of a backup.
 - `file`: writes and verifies a backup file.
+- `recognition`: tells a backup from other files, so that it is never published.
 - `selection`: which data `--exclude` names, and which a backup lacks.
 - `shared_layers`: sends each layer of the images only once.
 - `folder_archive`: packs and unpacks a version folder for a backup.

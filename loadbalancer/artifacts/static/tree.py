@@ -1,8 +1,8 @@
 """Reads a directory of static files, from the disk or from a tar archive, and selects the files to serve.
 
-Hidden, withheld and users files are left out, and so is anything that is neither a regular file nor a
-symlink. Symlinks are resolved among the files that were read, never through the file system, so none leads
-out of the directory.
+Hidden and withheld files, users files and backups are left out, and so is anything that is neither a regular
+file nor a symlink. Symlinks are resolved among the files that were read, never through the file system, so
+none leads out of the directory.
 """
 
 import os
@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
 
+from loadbalancer.artifacts.backup.recognition import is_backup
 from loadbalancer.artifacts.withheld_files import WithheldFiles, has_config_name
 from loadbalancer.config.values.htpasswd import is_htpasswd
 
@@ -41,7 +42,7 @@ class TooManyLinksError(Exception):
 
 def is_hidden(name: bytes) -> bool:
     """Return whether a file or directory with this name is never served."""
-    return name.startswith(b".") and name != b".well-known"
+    return (name.startswith(b".") and name != b".well-known") or name.endswith(b".env")
 
 
 @dataclass
@@ -141,7 +142,7 @@ def read_directory(
             tree.files[path] = stored[path]
             continue
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
-            if stat.S_ISREG(os.fstat(file.fileno()).st_mode) and not _is_users_file(file):
+            if stat.S_ISREG(os.fstat(file.fileno()).st_mode) and not _has_secrets(file):
                 tree.files[path] = stored[path] if stored and path in stored else store(file)
     return tree
 
@@ -173,14 +174,14 @@ def read_archive(archive: IO[bytes], directory: str, store: StoreFile) -> Static
 
             if member.name in symlinks:
                 tree.links[path] = os.fsencode(symlinks[member.name])
-            elif (file := tar.extractfile(member)) is not None and not _is_users_file(file):
+            elif (file := tar.extractfile(member)) is not None and not _has_secrets(file):
                 tree.files[path] = store(file)  # A regular file, or a hard link to one.
 
     return tree
 
 
-def _is_users_file(file: IO[bytes]) -> bool:
-    """Return whether a file has password hashes. No configuration names a copy, or a file of an image."""
+def _has_secrets(file: IO[bytes]) -> bool:
+    """Recognize a users file or a backup. No configuration names a copy, or a file of an image."""
     start = file.read(_INSPECTED_BYTES)
     file.seek(0)
-    return is_htpasswd(start)
+    return is_htpasswd(start) or is_backup(file)
