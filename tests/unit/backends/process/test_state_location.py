@@ -85,29 +85,46 @@ def test_warning_requires_a_version_other_than_the_sample(
     assert bool(records) is warns
 
 
-@pytest.fixture
-def with_data(tmp_path):
-    """The state file of a service that has last run on port 80, and has a persistent file."""
-    with claim_state(tmp_path, "default", "127.0.0.1", 80, None) as location:
+def store_data(folder, port, config=None):
+    """Start and stop a load balancer whose service has a persistent file, and return its state file."""
+    with claim_state(folder, "default", "127.0.0.1", port, config, fresh=True) as location:
         (file := location.get_file("default.shop")).touch()
     write_files(file.with_suffix(".folders") / PERSISTENT_DIRECTORY, {"orders.json": "[]"})
     return file
 
 
-def test_start_at_another_address_is_refused_until_the_data_is_moved(tmp_path, with_data):
+def find_shop(folder, port, config=None, **options):
+    with claim_state(folder, "default", "127.0.0.1", port, config, **options) as location:
+        return location.get_file("default.shop")
+
+
+@pytest.mark.parametrize("has_run_before", [False, True])
+@pytest.mark.parametrize("has_config", [False, True])
+def test_empty_start_is_refused_until_the_data_is_moved(tmp_path, has_run_before, has_config):
+    if has_run_before:
+        find_shop(tmp_path, 79).write_text(json.dumps({"format": 2, "versions": []}))
+    (config := tmp_path / "lb.toml").touch()
+    store_data(tmp_path, 80)
+    wanted = store_data(tmp_path, 81, config if has_config else None)
+
     for _ in range(2):  # A supervisor starts the load balancer again.
-        with pytest.raises(BackendError, match=r"port 80 of 127\.0\.0\.1") as refusal:
-            start(tmp_path, 81)
+        with pytest.raises(BackendError, match=r"--port 80` and with `.*--port 81`; start") as refusal:
+            find_shop(tmp_path, 79)
+    assert (f"--config {config}" in str(refusal.value)) is has_config
 
-    subprocess.run(["sh", "-c", str(refusal.value).partition("start again: ")[2]], check=True)
-    with claim_state(tmp_path, "default", "127.0.0.1", 81, None) as location:
-        assert location.get_file("default.shop") == with_data
+    subprocess.run(["sh", "-c", str(refusal.value).partition("--port 81` here, run: ")[2]], check=True)
+    assert [find_shop(tmp_path, 79) for _ in range(2)] == [wanted, wanted]
 
 
-def test_a_separate_server_starts_beside_the_data(tmp_path, with_data):
-    with claim_state(tmp_path, "default", "127.0.0.1", 80, None):
-        start(tmp_path, 81)
+def test_a_separate_server_starts_beside_the_data(tmp_path):
+    write_files(tmp_path, {"a.toml": "", "b.toml": ""})
+    shop = store_data(tmp_path, 80, tmp_path / "a.toml")
+
+    with claim_state(tmp_path, "default", "127.0.0.1", 80, tmp_path / "a.toml"):
+        own = start(tmp_path, 81)
     with claim_state(tmp_path, "other", "127.0.0.1", 82, None):
         pass
-    with claim_state(tmp_path, "default", "127.0.0.1", 83, None, fresh=True) as location:
-        assert location.get_file("default.shop") != with_data
+    assert start(tmp_path, 81) == own
+    assert find_shop(tmp_path, 83, tmp_path / "b.toml") != shop
+    assert find_shop(tmp_path, 84, fresh=True) != shop
+    assert find_shop(tmp_path, 84, slot="127.0.0.1-84") != shop  # A hot restart.
