@@ -29,6 +29,12 @@ def is_in_build_context(context: Path, dockerfile: Path, name: str) -> bool:
     )
 
 
+def format_pattern(name: str) -> str:
+    """Return a line of `.dockerignore` that matches only the file with the relative path `name`."""
+    pattern = re.sub(r"[\\*?\[\]]", r"\\\g<0>", name)
+    return f"/{pattern}" if pattern.startswith(("#", "!")) else pattern
+
+
 def _is_ignored(rules: bytes, name: str) -> bool:
     """The last pattern that matches decides. Unlike in `.gitignore`, every pattern starts at the top."""
     is_ignored = False

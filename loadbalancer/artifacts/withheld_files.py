@@ -14,7 +14,7 @@ from pathlib import Path
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.backup.recognition import is_backup
-from loadbalancer.artifacts.dockerignore import is_in_build_context
+from loadbalancer.artifacts.dockerignore import format_pattern, is_in_build_context
 from loadbalancer.artifacts.folder_depth import walk_folder
 from loadbalancer.config.values.text_file import NotTextError, read_text, read_toml
 from loadbalancer.errors import BadRequestError
@@ -90,7 +90,7 @@ class WithheldFiles:
             if is_in_build_context(self._top, dockerfile, name):
                 raise ValueError(
                     f"the image could contain the secrets in {name}; "
-                    f"add that line to {self._top}/.dockerignore, and save it as UTF-8"
+                    f"add `{format_pattern(name)}` to {self._top}/.dockerignore, and save that as UTF-8"
                 )
 
     def _inspect_directory(self, directory: Path) -> None:

@@ -1,8 +1,8 @@
 """Reads a directory of static files, from the disk or from a tar archive, and selects the files to serve.
 
-Hidden and withheld files, users files and backups are left out, and so is anything that is neither a regular
-file nor a symlink. Symlinks are resolved among the files that were read, never through the file system, so
-none leads out of the directory.
+Hidden files and those with secrets are left out, and so is anything that is neither a regular file nor a
+symlink. Symlinks are resolved among the files that were read, never through the file system, so none leads
+out of the directory.
 """
 
 import os
@@ -30,6 +30,8 @@ MAX_LINKED_PATHS = 1_000_000
 
 _INSPECTED_BYTES = 4096
 
+_TEXTURE_MAGIC = bytes.fromhex("86168796f6d69636")
+
 _ASSET_SUFFIXES = tuple(b".html .css .js .json .map .png .jpg .webp .avif .svg .woff2 .br .gz .zst".split())
 """An unchanged file of these types is not opened again. Any other may be a users file that a release before
 2.0 has stored.
@@ -42,7 +44,7 @@ class TooManyLinksError(Exception):
 
 def is_hidden(name: bytes) -> bool:
     """Return whether a file or directory with this name is never served."""
-    return (name.startswith(b".") and name != b".well-known") or name.endswith(b".env")
+    return name.startswith(b".") and name != b".well-known"
 
 
 @dataclass
@@ -142,7 +144,7 @@ def read_directory(
             tree.files[path] = stored[path]
             continue
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
-            if stat.S_ISREG(os.fstat(file.fileno()).st_mode) and not _has_secrets(file):
+            if stat.S_ISREG(os.fstat(file.fileno()).st_mode) and not _has_secrets(path, file):
                 tree.files[path] = stored[path] if stored and path in stored else store(file)
     return tree
 
@@ -174,14 +176,17 @@ def read_archive(archive: IO[bytes], directory: str, store: StoreFile) -> Static
 
             if member.name in symlinks:
                 tree.links[path] = os.fsencode(symlinks[member.name])
-            elif (file := tar.extractfile(member)) is not None and not _has_secrets(file):
+            elif (file := tar.extractfile(member)) is not None and not _has_secrets(path, file):
                 tree.files[path] = store(file)  # A regular file, or a hard link to one.
 
     return tree
 
 
-def _has_secrets(file: IO[bytes]) -> bool:
-    """Recognize a users file or a backup. No configuration names a copy, or a file of an image."""
+def _has_secrets(path: bytes, file: IO[bytes]) -> bool:
+    """Recognize a users file, an env file or a backup, although no configuration may name it."""
     start = file.read(_INSPECTED_BYTES)
     file.seek(0)
-    return is_htpasswd(start) or is_backup(file)
+
+    # The textures of Babylon.js have the same extension.
+    is_env_file = path.lower().endswith(b".env") and not start.startswith(_TEXTURE_MAGIC)
+    return is_env_file or is_htpasswd(start) or is_backup(file)

@@ -51,6 +51,7 @@ def test_a_backup_is_recognized_in_other_forms(folder, tmp_path):
     for compress in (gzip.compress, bz2.compress, lzma.compress, zstd.compress):
         assert recognize(compress(backup))
 
+    assert recognize(b"\x50\x2a\x4d\x18\4\0\0\0size" + zstd.compress(backup))
     assert recognize(backup[:1030])
     assert recognize(backup[:1536])
     with tarfile.open(fileobj=io.BytesIO(backup)) as tar:
@@ -74,6 +75,12 @@ def test_other_files_are_not_backups(contents):
     assert not recognize(contents)
 
 
+def test_an_archive_may_begin_with_a_broken_link():
+    link = tarfile.TarInfo("latest")
+    link.type, link.linkname = tarfile.SYMTYPE, "absent"
+    assert not recognize(link.tobuf() + bytes(2 * tarfile.BLOCKSIZE))
+
+
 @pytest.fixture
 def site(tmp_path):
     site = write_files(tmp_path.resolve() / "site", {"index.html": "", "old/keep.txt": ""})
@@ -88,21 +95,25 @@ def test_a_backup_is_not_uploaded(site):
 
 
 def test_a_backup_and_an_unnamed_env_file_are_not_served(site, tmp_path):
-    write_files(site, {"staging.env": "KEY=secret"})
+    write_files(site, {"staging.env": "KEY=secret", "OLD.ENV": "KEY=secret", "process.env/index.html": ""})
+    (site / "studio.env").write_bytes(b"\x86\x16\x87\x96\xf6\xd6\x96\x36{}")
     with tarfile.open(tmp_path / "image.tar", "w") as tar:
         tar.add(site, "site")
 
     with (tmp_path / "image.tar").open("rb") as archive:
         of_image = read_archive(archive, "/site", lambda _: b"")
     for tree in (of_image, read_directory(str(site), lambda _: b"")):
-        assert sorted(path for path, _ in tree.list_files()) == [b"/index.html", b"/old/keep.txt"]
+        served = sorted(path for path, _ in tree.list_files())
+        assert served == [b"/index.html", b"/old/keep.txt", b"/process.env/index.html", b"/studio.env"]
     assert any(warning.startswith("staging.env is uploaded") for warning in select_files(site).warnings)
 
 
-def test_a_backup_stops_a_build_until_it_is_ignored(site):
+@pytest.mark.parametrize("name", ["old/monday", "backup [1].tar", "#b.tar", "!b*.tar"])
+def test_a_backup_stops_a_build_until_it_is_ignored(site, name):
     os.mkfifo(site / "pipe")
-    with pytest.raises(ValueError, match="old/monday"):
+    (site / "old/monday").rename(site / name)
+    with pytest.raises(ValueError, match="could contain the secrets") as refusal:
         WithheldFiles(site).check_build_context(site / "Dockerfile")
 
-    write_files(site, {".dockerignore": "old/monday"})
+    write_files(site, {".dockerignore": str(refusal.value).split("`")[1]})
     WithheldFiles(site).check_build_context(site / "Dockerfile")
