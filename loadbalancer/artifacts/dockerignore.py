@@ -31,8 +31,7 @@ def is_in_build_context(context: Path, dockerfile: Path, name: str) -> bool:
 
 def format_pattern(name: str) -> str:
     """Return a line of `.dockerignore` that matches only the file with the relative path `name`."""
-    pattern = re.sub(r"[\\*?\[\]]", r"\\\g<0>", name)
-    return f"/{pattern}" if pattern.startswith(("#", "!")) else pattern
+    return re.sub(r"^[#!]|[\\*?\[\]]", r"\\\g<0>", name)
 
 
 def _is_ignored(rules: bytes, name: str) -> bool:

@@ -110,10 +110,11 @@ def test_empty_start_is_refused_until_the_data_is_moved(tmp_path, has_run_before
     for _ in range(2):  # A supervisor starts the load balancer again.
         with pytest.raises(BackendError, match=r"--port 80` and with `.*--port 81`; start") as refusal:
             find_shop(tmp_path, 79)
-    assert (f"--config {config}" in str(refusal.value)) is has_config
+    command = str(refusal.value).partition("--port 81` here, run: ")[2]
+    assert (f"--config {config}" in str(refusal.value), not command) == (has_config, has_config)
 
-    subprocess.run(["sh", "-c", str(refusal.value).partition("--port 81` here, run: ")[2]], check=True)
-    assert [find_shop(tmp_path, 79) for _ in range(2)] == [wanted, wanted]
+    subprocess.run(["sh", "-c", command], check=True)
+    assert [find_shop(tmp_path, 79, config if has_config else None) for _ in range(2)] == [wanted, wanted]
 
 
 def test_a_separate_server_starts_beside_the_data(tmp_path):
