@@ -222,12 +222,14 @@ class LoadedConfig(BaseModel):
     Args:
         services: The configured services.
         read_at: When they were loaded, as a Unix timestamp.
+        directory: The working directory, to which their paths are relative. It is empty if it is unknown.
     """
 
     model_config = ConfigDict(frozen=True)
 
     services: tuple[ServiceEntry, ...] = ()
     read_at: float = 0.0
+    directory: str = ""
 
 
 class GroupRollback(BaseModel):
