@@ -129,3 +129,17 @@ def test_a_separate_server_starts_beside_the_data(tmp_path):
     assert find_shop(tmp_path, 83, tmp_path / "b.toml") != shop
     assert find_shop(tmp_path, 84, fresh=True) != shop
     assert find_shop(tmp_path, 84, slot="127.0.0.1-84") != shop  # A hot restart.
+
+
+def test_a_refused_start_leaves_the_state_to_its_owner(tmp_path):
+    write_files(tmp_path, {"shop.toml": "", "blog.toml": ""})
+    shop = store_data(tmp_path, 80, tmp_path / "shop.toml")
+
+    with (
+        pytest.raises(BackendError),
+        claim_state(tmp_path, "default", "127.0.0.1", 80, tmp_path / "blog.toml"),
+    ):
+        raise BackendError("the options are refused")
+
+    assert find_shop(tmp_path, 81, tmp_path / "blog.toml") != shop
+    assert find_shop(tmp_path, 82, tmp_path / "shop.toml") == shop
