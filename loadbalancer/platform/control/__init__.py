@@ -20,7 +20,7 @@ The modules, in reading order:
 - `memory_waits`: finds the work for which a memory restart waits.
 - `memory_restarts`: restarts the replicas that exceed `max-memory-restart`.
 - `unsafe_entries`: finds the unsafe settings of stored services, and of the edits at a start or SIGHUP.
-- `working_directory`: refuses a start that would give a stored service the files of another directory.
+- `working_directory`: keeps a stored service from getting the files of another directory.
 - `htpasswd_reload`: reloads the htpasswd files of applied services.
 - `state_upgrade`: commits the upgrade of an earlier release's state, and reverts it.
 - `earlier_state`: the copy of that state.

@@ -1,16 +1,20 @@
-"""Keeps a start in another directory from deploying that directory as a stored service.
+"""Keeps a start or a restore in another directory from deploying that directory as a stored service.
 
 A stored service has its paths as the user wrote them. Only options that name it again may give them a new
 meaning. Otherwise `static = "."` would publish whatever directory the next `serve` runs in.
 """
 
 import os
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.services import is_sample_or_variant
+from loadbalancer.config.published_directories import contains_own_code
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.services import is_sample_or_variant, runs_only_sample_code
 from loadbalancer.config.settings import Settings
 from loadbalancer.errors import BackendError
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import DesiredServiceList, LoadedConfig, ServiceEntry
 
 
@@ -21,40 +25,92 @@ def get_working_directory() -> str:
     return ""
 
 
-def check_working_directory(
-    stored: DesiredServiceList, merged: DesiredServiceList, loaded: LoadedConfig | None, *, is_refused: bool
+def record_working_directory(desired: DesiredServiceList) -> DesiredServiceList:
+    """Return `desired` with this process's directory, as accepted options would have recorded it."""
+    given = desired.given.model_copy(update={"directory": get_working_directory()})
+    return desired.model_copy(update={"given": given})
+
+
+async def check_working_directory(
+    stored: DesiredServiceList,
+    merged: DesiredServiceList,
+    loaded: LoadedConfig | None,
+    load_state: Callable[[str], Awaitable[DesiredService | None]],
+    *,
+    refused: LoadedConfig | None,
 ) -> None:
     """Raise `BackendError` if a service that `loaded` does not name would get another directory's files.
 
     Args:
         merged: The services that would start.
-        is_refused: Whether the start's own configuration has been refused.
+        refused: The start's own configuration, if it has been refused.
     """
-    # Releases before 2.0 have not stored their directory. Refused options suggest another project's.
     previous = stored.given.directory
-    if previous == get_working_directory() or not (previous or is_refused):
+    if previous == get_working_directory():
         return
 
-    named = {entry.name for entry in loaded.services if not entry.is_sample} if loaded else set()
-    names = [entry.name for entry in merged.wanted if entry.name not in named and _uses_directory(entry)]
-    if names:
-        place = previous or "the directory in which it last ran"
-        raise BackendError(
-            f"the saved service {names[0]} takes its files from {place}, and must not get those of another "
-            "directory; start it there with its earlier options, or pass --fleet NEW_NAME for a separate "
-            "server",
-            code=ErrorCode.CONFLICT,
+    others = [entry for entry in merged.wanted if not entry.project]
+    if previous:
+        named = {entry.name for entry in loaded.services if not entry.is_sample} if loaded else set()
+        others = [entry for entry in others if entry.name not in named]
+    elif refused:
+        # Releases before 2.0 have not stored their directory. Options for other code suggest another one.
+        meant = [*map(_identify_code, refused.services)]
+        others = [entry for entry in others if _identify_code(entry) not in meant]
+    else:
+        return
+
+    names = [entry.name for entry in others if _uses_directory(entry, await load_state(entry.name))]
+    if not names:
+        return
+
+    problem = (
+        f"the saved service {names[0]} takes its files from {previous}, and must not get those of another "
+        "directory; start it there with its earlier options; if it has moved, give its options again here, "
+        "as with --config"
+    )
+    if not previous:
+        problem = (
+            f"the new options are refused, and the saved service {names[0]} takes its files from a directory "
+            "that the earlier release has not recorded; start it once in that directory with its earlier "
+            "options, and then make the edit"
         )
+    raise BackendError(f"{problem}; for a separate server, pass --fleet NEW_NAME", code=ErrorCode.CONFLICT)
 
 
-def _uses_directory(entry: ServiceEntry) -> bool:
+def describe_published_directory(name: str, spec: ServiceSpec) -> str | None:
+    """Return what a restored service would publish in place of the working directory of its old server."""
+    if spec.files or spec.image:
+        return None
+
+    for _, path in spec.static:
+        if contains_own_code(path, ""):
+            return (
+                f"the files of {name} are not in the backup, so it would publish {os.path.abspath(path)}; "
+                "confirm that only if the server runs in the site's directory"
+            )
+    return None
+
+
+def _identify_code(entry: ServiceEntry) -> tuple[object, ...]:
     settings = Settings.select(entry.options)
-    spec = settings.service_spec()
-    if entry.project or is_sample_or_variant(spec):
-        return False
+    return entry.name, settings.folder, settings.static, settings.command
+
+
+def _uses_directory(entry: ServiceEntry, state: DesiredService | None) -> bool:
+    settings = Settings.select(entry.options)
     if settings.folder:
         return _is_relative(settings.folder)
-    if settings.image != Settings.model_fields["image"].default:
+
+    # `deploy` may have replaced the program that the options name.
+    if state is not None and state.current_version is not None:
+        return _runs_in_directory(state.current_version.spec)
+    return _runs_in_directory(settings.service_spec().model_copy(update={"image": settings.image}))
+
+
+def _runs_in_directory(spec: ServiceSpec) -> bool:
+    has_own_image = spec.image not in ("", Settings.model_fields["image"].default)
+    if spec.files or has_own_image or is_sample_or_variant(spec) or runs_only_sample_code(spec):
         return False
 
     has_program = spec.command or spec.procfile or spec.processes or spec.cron

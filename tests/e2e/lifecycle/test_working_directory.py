@@ -1,19 +1,31 @@
-"""A start in another directory never deploys that directory as a stored service."""
+"""A start or a restore in another directory never deploys that directory as a stored service."""
 
+import json
 import os
 import subprocess
 import sys
 
 import pytest
 
-from tests.support.deployments import FILE_SERVER, versions
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from tests.support.deployments import FILE_SERVER, assert_succeeds, url_of, versions
 from tests.support.folders import write_files
-from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, request
+from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, loadbalancer, request
+from tests.support.hot_restart import LONG_HEAD_TIMEOUT, hot_restart_and_drain
 
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    write_files(tmp_path, {"site/index.html": "public", "other/index.html": "private"})
+    write_files(
+        tmp_path,
+        {
+            "site/index.html": "public",
+            "site/home.html": "",
+            "site/next/index.html": "",
+            "other/index.html": "private",
+        },
+    )
     monkeypatch.chdir(tmp_path / "site")
     return tmp_path / "site"
 
@@ -21,6 +33,12 @@ def site(tmp_path, monkeypatch):
 def serve(site, *options):
     env = {"XDG_STATE_HOME": str(site.parent / "state")}
     return LoadBalancer("--backend", "process", *options, replicas=None, env=env)
+
+
+def start_again(lb):
+    mark = lb.mark()
+    lb.start()
+    lb.wait_for(LogCode.READY, after=mark)
 
 
 def start_elsewhere(lb, site):
@@ -39,7 +57,7 @@ def start_elsewhere(lb, site):
 )
 def test_a_refused_start_in_another_directory_ends(site, options):
     with serve(site, *options) as lb:
-        eventually(lambda: versions(lb)[0]["good"], "the first version has served")
+        eventually(lambda: any(version["good"] for version in versions(lb)), "the first version has served")
         assert lb.stop() == 0
         result = start_elsewhere(lb, site)
         assert (result.returncode, f"takes its files from {site}," in result.stdout + result.stderr) == (
@@ -47,5 +65,53 @@ def test_a_refused_start_in_another_directory_ends(site, options):
             True,
         )
 
-        lb.start()
+        start_again(lb)
+        assert request(lb.port, "GET", "/").body == b"public"
+
+
+def test_a_command_that_was_deployed_over_the_sample_counts(site):
+    with serve(site, "--replicas", "1") as lb:
+        assert_succeeds(loadbalancer("deploy", "--command", FILE_SERVER, "--url", url_of(lb)))
+
+    result = start_elsewhere(lb, site)
+    assert (result.returncode, f"takes its files from {site}," in result.stdout + result.stderr) == (1, True)
+
+
+def test_the_sample_starts_in_any_directory(site, monkeypatch):
+    with serve(site, "--replicas", "1") as lb:
+        assert lb.stop() == 0
+        monkeypatch.chdir(site.parent / "other")
+        start_again(lb)
+        assert request(lb.port, "GET", "/home").status == 200
+
+
+def test_a_restore_asks_before_it_publishes_the_working_directory(site, monkeypatch):
+    backup = str(site.parent / "backup.tar")
+    with serve(site, "--static", ".") as old:
+        assert_succeeds(loadbalancer("backup", backup, "--url", url_of(old)))
+
+    monkeypatch.chdir(site.parent / "other")
+    with serve(site, "--empty", "--fleet", "new") as new:
+        refused = loadbalancer("restore", backup, "--url", url_of(new))
+        assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
+        assert f"would publish {site.parent / 'other'}" in refused.stderr
+        assert request(new.port, "GET", "/").body != b"private"
+
+
+@pytest.mark.linux("a hot restart")
+def test_a_hot_restart_records_the_directory_although_its_edit_is_refused(site):
+    config = write_files(site.parent, {"server.toml": 'static = "."\nallow = "127.0.0.1"'}) / "server.toml"
+    with serve(site, "--config", str(config), *LONG_HEAD_TIMEOUT) as lb:
+        lb.expect_error(LogCode.CONFIG_APPLY_FAILED)
+
+        # Earlier releases have not stored the directory.
+        (file,) = lb.state_folder.glob("*._plan-*.json")
+        document = json.loads(file.read_text())
+        del document["state"]["given"]["directory"]
+        file.write_text(json.dumps(document))
+
+        config.write_text('static = "next"')
+        hot_restart_and_drain(lb)
+        assert lb.stop() == 0
+        start_again(lb)
         assert request(lb.port, "GET", "/").body == b"public"
