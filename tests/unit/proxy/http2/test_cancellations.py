@@ -204,7 +204,7 @@ async def test_proxy_drains_and_logs(lane, ignores_goaway):
         with capture_logs() as records:
             for first_id in range(3, 20 * FLOOD_BURST + _DRAIN_BURST, 20):
                 if has_ended(client) or (
-                    parse_frames(client.written).goaway is not None and not ignores_goaway
+                    not ignores_goaway and parse_frames(client.written).goaway is not None
                 ):
                     break
                 client.send(open_and_cancel(first_id, 10))
