@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.published_directories import contains_own_code
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import is_sample_or_variant, runs_only_sample_code
 from loadbalancer.config.settings import Settings
@@ -78,18 +77,14 @@ async def check_working_directory(
     raise BackendError(f"{problem}; for a separate server, pass --fleet NEW_NAME", code=ErrorCode.CONFLICT)
 
 
-def describe_published_directory(name: str, spec: ServiceSpec) -> str | None:
-    """Return what a restored service would publish in place of the working directory of its old server."""
-    if spec.files or spec.image:
+def describe_restored_directory(name: str, spec: ServiceSpec) -> str | None:
+    """Return what a restored service would use in place of the working directory of its old server."""
+    if spec.image or not _runs_in_directory(spec):
         return None
-
-    for _, path in spec.static:
-        if contains_own_code(path, ""):
-            return (
-                f"the files of {name} are not in the backup, so it would publish {os.path.abspath(path)}; "
-                "confirm that only if the server runs in the site's directory"
-            )
-    return None
+    return (
+        f"the files of {name} are not in the backup, so it would run or publish those in "
+        f"{get_working_directory()}; confirm only if that is the service's own directory"
+    )
 
 
 def _identify_code(entry: ServiceEntry) -> tuple[object, ...]:

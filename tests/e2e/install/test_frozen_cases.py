@@ -107,7 +107,8 @@ def test_a_policy_file_and_weight_0_still_apply(tmp_path, is_restored):
         with lb:
             if is_restored:
                 values = list_values(tmp_path, lb.port)
-                lb.run("restore", str(thaw_backup(FROZEN / "cases/policy-file", tmp_path / "backup", values)))
+                backup = thaw_backup(FROZEN / "cases/policy-file", tmp_path / "backup", values)
+                lb.run("restore", str(backup), "--yes")
             lb.wait_for(LogCode.REPLICA_UP, 3)
 
             # Without the policy, the requests would be spread. Without the weight, they would reach shop-3.

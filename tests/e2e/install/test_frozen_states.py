@@ -72,6 +72,6 @@ def test_a_backup_is_restored_starts_again_and_rolls_back(tmp_path, upstream_por
 
     with chdir(tmp_path / "server"):
         with lb:
-            lb.run("restore", str(backup), *(() if has_data else ("--yes",)))
+            lb.run("restore", str(backup), "--yes")  # Some services run in the working directory.
             assert_shows(lb, expected["started"])
         check_restart_and_rollback(lb, expected)

@@ -85,16 +85,20 @@ def test_the_sample_starts_in_any_directory(site, monkeypatch):
         assert request(lb.port, "GET", "/home").status == 200
 
 
-def test_a_restore_asks_before_it_publishes_the_working_directory(site, monkeypatch):
+@pytest.mark.parametrize(
+    "options", [["--static", "."], ["--command", FILE_SERVER]], ids=["static", "command"]
+)
+def test_a_restore_asks_before_it_uses_the_working_directory(site, monkeypatch, options):
     backup = str(site.parent / "backup.tar")
-    with serve(site, "--static", ".") as old:
+    with serve(site, *options) as old:
+        old.wait_for(LogCode.READY)
         assert_succeeds(loadbalancer("backup", backup, "--url", url_of(old)))
 
     monkeypatch.chdir(site.parent / "other")
     with serve(site, "--empty", "--fleet", "new") as new:
         refused = loadbalancer("restore", backup, "--url", url_of(new))
         assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
-        assert f"would publish {site.parent / 'other'}" in refused.stderr
+        assert f"publish those in {site.parent / 'other'}" in refused.stderr
         assert request(new.port, "GET", "/").body != b"private"
 
 

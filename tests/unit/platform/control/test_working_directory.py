@@ -9,7 +9,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.control.working_directory import (
     check_working_directory,
-    describe_published_directory,
+    describe_restored_directory,
 )
 from loadbalancer.platform.state.service_list import DesiredServiceList, LoadedConfig, ServiceEntry
 
@@ -71,12 +71,12 @@ def test_an_unknown_directory_counts_only_with_refused_options_for_other_code():
     ("fields", "path", "expected"),
     [
         ({}, ".", True),
-        ({}, "..", True),
-        ({}, "site", False),
+        ({}, "/srv/www", False),
+        ({}, "site", True),
         ({"files": "a"}, ".", False),
         ({"image": "a"}, ".", False),
     ],
 )
-def test_a_restore_asks_only_about_the_working_directory_itself(fields, path, expected):
+def test_a_restore_asks_only_about_files_of_the_working_directory(fields, path, expected):
     spec = ServiceSpec(static=(("", path),), **fields)
-    assert bool(describe_published_directory("shop", spec)) is expected
+    assert bool(describe_restored_directory("shop", spec)) is expected
