@@ -14,7 +14,12 @@ from loadbalancer.config.services import is_sample_or_variant, runs_only_sample_
 from loadbalancer.config.settings import Settings
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.state.desired import DesiredService
-from loadbalancer.platform.state.service_list import DesiredServiceList, LoadedConfig, ServiceEntry
+from loadbalancer.platform.state.service_list import (
+    DesiredServiceList,
+    LoadedConfig,
+    ServiceEntry,
+    index_by_name,
+)
 
 
 def get_working_directory() -> str:
@@ -48,7 +53,9 @@ async def check_working_directory(
     if previous == get_working_directory():
         return
 
-    others = [entry for entry in merged.wanted if not entry.project]
+    # A service that is being removed serves until its successor is ready.
+    entries = index_by_name((*merged.services, *merged.wanted)).values()
+    others = [entry for entry in entries if not entry.project]
     if previous:
         named = {entry.name for entry in loaded.services if not entry.is_sample} if loaded else set()
         others = [entry for entry in others if entry.name not in named]

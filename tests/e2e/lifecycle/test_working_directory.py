@@ -41,9 +41,10 @@ def start_again(lb):
     lb.wait_for(LogCode.READY, after=mark)
 
 
-def start_elsewhere(lb, site):
-    """Run a plain `serve` on the state of a stopped load balancer, and return its result."""
+def start_elsewhere(lb, site, *options):
+    """Run `serve` on the state of a stopped load balancer, and return its result."""
     command = [sys.executable, "-m", "loadbalancer", "serve", "--backend", "process", "--port", str(lb.port)]
+    command += options
     env = os.environ | {"XDG_STATE_HOME": str(site.parent / "state")}
     return subprocess.run(
         command, cwd=site.parent / "other", env=env, capture_output=True, text=True, timeout=WAIT_TIMEOUT
@@ -75,6 +76,21 @@ def test_a_command_that_was_deployed_over_the_sample_counts(site):
 
     result = start_elsewhere(lb, site)
     assert (result.returncode, f"takes its files from {site}," in result.stdout + result.stderr) == (1, True)
+
+
+def test_a_service_that_the_start_would_remove_counts(site):
+    write_files(
+        site,
+        {"../www.toml": '[service.www]\nstatic = "."', "../api.toml": '[service.api]\ncommand = "false"'},
+    )
+    with serve(site, "--config", "../www.toml") as lb:
+        lb.wait_for(LogCode.READY)
+
+    result = start_elsewhere(lb, site, "--config", "../api.toml")
+    assert (result.returncode, f"www takes its files from {site}," in result.stdout + result.stderr) == (
+        1,
+        True,
+    )
 
 
 def test_the_sample_starts_in_any_directory(site, monkeypatch):
