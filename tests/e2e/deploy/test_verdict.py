@@ -134,7 +134,7 @@ def run_case(shop: Shop, command: str) -> CommandResult:
     assert shop.run("backup", "shop.backup").returncode == 0
     shop.start_new_server()
     shop.break_target()
-    return shop.run("restore", "shop.backup")
+    return shop.run("restore", "shop.backup", "--yes")  # The service runs in the working directory.
 
 
 @pytest.mark.wording
