@@ -1,31 +1,23 @@
 """Recognizes a backup by its contents, because it holds every secret of a server and may have any name."""
 
-import bz2
-import gzip
-import lzma
+import importlib
 import re
 import sys
 import tarfile
-import zlib
-from collections.abc import Callable
-from typing import IO, Any
+from typing import IO
 
 from loadbalancer.artifacts.backup.tool_protocol import DATA_DIRECTORY
 
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
+_ZSTD = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
 
-_DECOMPRESSORS: dict[bytes, Callable[[IO[bytes]], Any]] = {
-    b"\x1f\x8b": gzip.open,
-    b"BZh": bz2.open,
-    b"\xfd7zXZ": lzma.open,
-    b"\x28\xb5\x2f\xfd": zstd.open,
-    b"\x50\x2a\x4d\x18": zstd.open,  # `pzstd` begins with a skippable frame.
+# These are imported on first use, because Python can be built without some of them.
+_DECOMPRESSOR_MODULES = {
+    b"\x1f\x8b": "gzip",
+    b"BZh": "bz2",
+    b"\xfd7zXZ": "lzma",
+    b"\x28\xb5\x2f\xfd": _ZSTD,
+    b"\x50\x2a\x4d\x18": _ZSTD,  # `pzstd` begins with a skippable frame.
 }
-_COMPRESSED_STARTS = tuple(_DECOMPRESSORS)
-_READ_ERRORS = (tarfile.TarError, OSError, EOFError, ValueError, zlib.error, lzma.LZMAError, zstd.ZstdError)
 
 _TAR_MAGIC_OFFSET = 257
 
@@ -41,19 +33,20 @@ def is_backup(file: IO[bytes]) -> bool:
     """
     start = file.read(tarfile.BLOCKSIZE)
     file.seek(0)
-    if not (start.startswith(_COMPRESSED_STARTS) or start.startswith(b"ustar", _TAR_MAGIC_OFFSET)):
+    module = next((name for magic, name in _DECOMPRESSOR_MODULES.items() if start.startswith(magic)), "")
+    if not (module or start.startswith(b"ustar", _TAR_MAGIC_OFFSET)):
         return bool(_MANIFEST_START.match(start))
 
-    streams = (decompress(file) for magic, decompress in _DECOMPRESSORS.items() if start.startswith(magic))
-    result = _has_backup_members(next(streams, file))
+    result = _has_backup_members(file, module)
     file.seek(0)
     return result
 
 
-def _has_backup_members(stream: IO[bytes]) -> bool:
+def _has_backup_members(file: IO[bytes], decompressor_module: str) -> bool:
     # A backup without code begins with its data, whose names a data set may have too. The manifest decides.
     has_data = False
     try:
+        stream = importlib.import_module(decompressor_module).open(file) if decompressor_module else file
         archive = tarfile.TarFile(fileobj=stream)
         for member in archive:
             if _DATA_NAME.fullmatch(member.name):
@@ -64,5 +57,5 @@ def _has_backup_members(stream: IO[bytes]) -> bool:
                 contents = archive.extractfile(member) if member.isfile() else None
                 return bool(contents and _MANIFEST_START.match(contents.read(tarfile.BLOCKSIZE)))
         return has_data and not stream.read(1)  # A failed backup lacks the blocks that end an archive.
-    except _READ_ERRORS:
+    except Exception:  # Each decompressor has its own error for a damaged file.
         return has_data

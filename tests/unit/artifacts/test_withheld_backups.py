@@ -5,12 +5,15 @@ import gzip
 import io
 import lzma
 import os
+import subprocess
+import sys
 import tarfile
 
 import pytest
 
-from loadbalancer.artifacts.backup.recognition import is_backup, zstd
+from loadbalancer.artifacts.backup.recognition import is_backup
 from loadbalancer.artifacts.file_selection import select_files
+from loadbalancer.artifacts.static.checks import zstd
 from loadbalancer.artifacts.static.tree import read_archive, read_directory
 from loadbalancer.artifacts.withheld_files import WithheldFiles
 from tests.support.folders import write_files
@@ -43,6 +46,17 @@ def test_the_backup_of_each_release_is_recognized(tmp_path):
     folders = [file.parent for file in FROZEN.rglob("backup.gz")]
     assert len(folders) > 10
     assert [folder for folder in folders if not recognize(thaw(folder, tmp_path))] == []
+
+
+def test_python_may_lack_bz2_and_lzma():
+    program = """
+import io, sys
+sys.modules["_bz2"] = sys.modules["_lzma"] = None
+import loadbalancer.artifacts.file_selection
+from loadbalancer.artifacts.backup.recognition import is_backup
+print(is_backup(io.BytesIO(b"BZh9")))
+"""
+    assert subprocess.check_output([sys.executable, "-c", program]) == b"False\n"
 
 
 @pytest.mark.parametrize("folder", ["process/1.14.0", "docker/1.14.0"], ids=["with code", "without code"])
