@@ -93,6 +93,23 @@ def test_a_service_that_the_start_would_remove_counts(site):
     )
 
 
+def test_data_follows_a_moved_project_but_goes_to_no_other(site, monkeypatch):
+    config = f"[service.web]\nfolder = '.'\npersist = ['data/']\nreplicas = 1\ncommand = '{FILE_SERVER}'"
+    write_files(site, {"server.toml": config, "../other/server.toml": config, "data/orders": "7"})
+    with serve(site, "--config", "server.toml") as lb:
+        eventually(lambda: request(lb.port, "GET", "/data/orders").body == b"7", "the data is served")
+        assert lb.stop() == 0
+        result = start_elsewhere(lb, site, "--config", "server.toml")
+        assert result.returncode == 1
+        assert f"belongs to the code in {site}," in result.stdout + result.stderr
+
+        site.rename(site.with_name("old"))
+        monkeypatch.chdir(site.parent / "other")
+        start_again(lb)
+        eventually(lambda: request(lb.port, "GET", "/").body == b"private", "the new code is served")
+        assert request(lb.port, "GET", "/data/orders").body == b"7"
+
+
 def test_the_sample_starts_in_any_directory(site, monkeypatch):
     with serve(site, "--replicas", "1") as lb:
         assert lb.stop() == 0
