@@ -207,15 +207,25 @@ class StaticFilePublisher:
                 ),
             )
 
-        self._manager.retain(plan)
+        # A rollback needs the files of each earlier version, including those that may not be served now.
+        served = (self._describe(desired.find_version(number)) for number in desired.served)
+        self._manager.retain(plan, frozenset(files.key for files in served if files))
         self._publisher.publish_static(plan)
 
-    async def close(self, *, remove: bool = False) -> None:
-        """Stop storing files. With `remove`, also delete them."""
+    async def close(self) -> None:
+        """Stop storing files."""
         if self._manager is not None:
-            await self._manager.close(remove=remove)
-        if remove:
-            self._publisher.publish_static(None)
+            await self._manager.close()
+
+    async def withdraw(self) -> None:
+        """Stop storing and serving files. They stay on disk, because a version may have no other copy."""
+        await self.close()
+        self._publisher.publish_static(None)
+
+    async def delete(self) -> None:
+        """Delete the files of all versions."""
+        if self._manager is not None:
+            await self._manager.close(remove=True)
 
     def _describe(self, version: ServiceVersion | None) -> StaticVersion | None:
         if version is None or not version.spec.static:

@@ -1,5 +1,6 @@
 """The static files of a version never change, and unchanged files take no further disk space."""
 
+import glob
 import os
 import shutil
 from pathlib import Path
@@ -50,6 +51,33 @@ def test_restart_makes_a_new_version_of_an_edited_directory(tmp_path: Path) -> N
         shutil.rmtree(public)
         restart(lb)
         wait_until_served(lb, b"first")
+
+
+def test_a_removed_service_keeps_its_files_until_it_is_forgotten(tmp_path):
+    public = write_files(tmp_path / "public", {"index.html": "first"})
+    api = f"[service.api]\nstatic = '{public}'\npath = '/api'\n"
+    write_files(tmp_path, {"api.toml": api, "both.toml": f"{api}[service.www]\nstatic = '{public}'"})
+    stored = f"{tmp_path}/state/loadbalancer/static/*/www"
+
+    with serve(tmp_path / "state", "--config", str(tmp_path / "both.toml")) as lb:
+
+        def run(*arguments):
+            assert_succeeds(loadbalancer(*arguments, "--url", url_of(lb)))
+
+        write_files(public, {"index.html": "second"})
+        run("deploy", "--service", "www")
+        run("apply", "--yes", str(tmp_path / "api.toml"))
+        assert request(lb.port, "GET", "/").status == 404
+
+        restart(lb)
+        run("apply", str(tmp_path / "both.toml"))
+        run("rollback", "--yes", "--service", "www")
+        wait_until_served(lb, b"first")
+
+        run("apply", "--yes", str(tmp_path / "api.toml"))
+        assert glob.glob(stored)
+        run("forget", "--yes", "www")
+        assert not glob.glob(stored)
 
 
 def test_lost_files_of_the_working_directory_are_reported(tmp_path: Path) -> None:
