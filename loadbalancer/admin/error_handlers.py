@@ -19,6 +19,8 @@ from loadbalancer.api.release import RELEASE_HEADER
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.local_response import failure_response, response_for_error
 
+_FAILED_START_CODES = (ErrorCode.REPLICA_START_FAILED, ErrorCode.START_TIMEOUT)
+
 log = structlog.get_logger(__name__)
 
 
@@ -67,14 +69,14 @@ async def respond_to_error(error: Exception) -> Response:
         local_response = failure_response(error.status, message, error.headers, code=error.code)
 
     if local_response.status == 500:
-        # A replica that does not start in time is no fault of this program, so a traceback explains nothing.
-        is_start_timeout = isinstance(error, LoadBalancerError) and error.code is ErrorCode.START_TIMEOUT
+        # A replica that does not start is no fault of this program, so a traceback explains nothing.
+        is_failed_start = isinstance(error, LoadBalancerError) and error.code in _FAILED_START_CODES
         log.error(
             "request failed",
             code=LogCode.REQUEST_FAILED,
             path=request.path,
             reason=str(error),
-            **({} if is_start_timeout else {"exc_info": error}),
+            **({} if is_failed_start else {"exc_info": error}),
         )
 
     response = to_quart_response(local_response)

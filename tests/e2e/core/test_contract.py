@@ -196,6 +196,7 @@ def test_failed_add_returns_500_and_cleans_up(lb: LoadBalancer) -> None:
         assert reply.error_code is ErrorCode.REPLICA_START_FAILED
         assert {"bad", "3"} <= set(re.findall(r"\w+", reply.json["message"]))
         assert "no licence" in reply.json["message"]
+        assert "exception" not in picky.wait_for(LogCode.REQUEST_FAILED)
         assert list(picky.state()) == picky.members() == ["Server-1"]
 
 
