@@ -43,8 +43,7 @@ async def check_working_directory(
     *,
     refused: LoadedConfig | None,
 ) -> None:
-    """Raise `BackendError` if a service that `loaded` does not name would get another directory's files, or
-    if another directory's code would get a service's data.
+    """Raise `BackendError` if a service that `loaded` does not name would get another directory's files.
 
     Args:
         merged: The services that would start.
@@ -58,7 +57,6 @@ async def check_working_directory(
     entries = index_by_name((*merged.services, *merged.wanted)).values()
     others = [entry for entry in entries if not entry.project]
     if previous:
-        _check_data_owners(stored, merged)
         named = {entry.name for entry in loaded.services if not entry.is_sample} if loaded else set()
         others = [entry for entry in others if entry.name not in named]
     elif refused:
@@ -83,7 +81,7 @@ async def check_working_directory(
             "that the earlier release has not recorded; start it once in that directory with its earlier "
             "options, and then make the edit"
         )
-    raise _make_refusal(problem)
+    raise BackendError(f"{problem}; for a separate server, pass --fleet NEW_NAME", code=ErrorCode.CONFLICT)
 
 
 def describe_restored_directory(name: str, spec: ServiceSpec) -> str | None:
@@ -94,30 +92,6 @@ def describe_restored_directory(name: str, spec: ServiceSpec) -> str | None:
         f"the files of {name} are not in the backup, so it would run or publish those in "
         f"{get_working_directory()}; if its files are elsewhere, start the server in their directory"
     )
-
-
-def _check_data_owners(stored: DesiredServiceList, merged: DesiredServiceList) -> None:
-    """Raise `BackendError` if a service with data gets the code of another directory than its earlier one,
-    which still exists. Two projects easily share a port and the name of a service.
-    """
-    wanted = index_by_name(merged.wanted)
-    for entry in stored.wanted:
-        folder = wanted[entry.name].options.folder if entry.name in wanted else ""
-        if not (entry.options.persist and entry.options.folder and folder):
-            continue
-
-        old = os.path.realpath(os.path.join(stored.given.directory, os.path.expanduser(entry.options.folder)))
-        new = os.path.realpath(os.path.expanduser(folder))
-        if old != new and os.path.exists(old):
-            raise _make_refusal(
-                f"the data of the saved service {entry.name} belongs to the code in {old}, and must not go "
-                f"to that in {new}; start it in {stored.given.directory} with its earlier options; if its "
-                f"code has moved, first rename {old}"
-            )
-
-
-def _make_refusal(problem: str) -> BackendError:
-    return BackendError(f"{problem}; for a separate server, pass --fleet NEW_NAME", code=ErrorCode.CONFLICT)
 
 
 def _identify_code(entry: ServiceEntry) -> tuple[object, ...]:

@@ -101,7 +101,7 @@ def test_data_follows_a_moved_project_but_goes_to_no_other(site, monkeypatch):
         assert lb.stop() == 0
         result = start_elsewhere(lb, site, "--config", "server.toml")
         assert result.returncode == 1
-        assert f"belongs to the code in {site}," in result.stdout + result.stderr
+        assert f"belongs to the services of {site}/server.toml;" in result.stdout + result.stderr
 
         site.rename(site.with_name("old"))
         monkeypatch.chdir(site.parent / "other")

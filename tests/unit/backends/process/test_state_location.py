@@ -131,12 +131,36 @@ def test_a_separate_server_starts_beside_the_data(tmp_path):
     assert find_shop(tmp_path, 84, slot="127.0.0.1-84") != shop  # A hot restart.
 
 
-def test_a_refused_start_leaves_the_state_to_its_owner(tmp_path):
+def test_another_file_gets_the_data_only_once_the_earlier_file_is_gone(tmp_path):
     write_files(tmp_path, {"shop.toml": "", "blog.toml": ""})
     shop = store_data(tmp_path, 80, tmp_path / "shop.toml")
 
+    for _ in range(2):
+        with pytest.raises(BackendError, match=r"belongs to the services of \S+/shop\.toml;"):
+            find_shop(tmp_path, 80, tmp_path / "blog.toml")
+
+    (tmp_path / "shop.toml").rename(tmp_path / "shop.old")
+    assert find_shop(tmp_path, 80, tmp_path / "blog.toml") == shop
+
+
+def test_a_link_to_the_same_file_or_a_later_release_keeps_the_data(tmp_path):
+    write_files(tmp_path, {"1/lb.toml": "", "2/lb.toml": ""})
+    shop = store_data(tmp_path, 80, tmp_path / "1/lb.toml")
+
+    for release in ("1", "2"):
+        (tmp_path / "current").unlink(missing_ok=True)
+        (tmp_path / "current").symlink_to(release)
+        assert find_shop(tmp_path, 80, tmp_path / "current/lb.toml") == shop
+    assert find_shop(tmp_path, 80) == shop
+
+
+def test_a_refused_start_leaves_the_state_to_its_owner(tmp_path):
+    write_files(tmp_path, {"shop.toml": "", "blog.toml": ""})
+    with claim_state(tmp_path, "default", "127.0.0.1", 80, tmp_path / "shop.toml") as location:
+        shop = location.get_file("default.shop")
+
     with (
-        pytest.raises(BackendError),
+        pytest.raises(BackendError, match="the options are refused"),
         claim_state(tmp_path, "default", "127.0.0.1", 80, tmp_path / "blog.toml"),
     ):
         raise BackendError("the options are refused")

@@ -12,7 +12,6 @@ from loadbalancer.platform.control.working_directory import (
     describe_restored_directory,
 )
 from loadbalancer.platform.state.service_list import DesiredServiceList, LoadedConfig, ServiceEntry
-from tests.support.folders import write_files
 
 STATIC = {"static": ["."]}
 
@@ -28,10 +27,9 @@ def load(options):
 def is_allowed(options, directory="/srv/shop", *, loaded=None, refused=None, project=""):
     entry = ServiceEntry(name="shop", options=options, project=project)
     stored = DesiredServiceList(given=LoadedConfig(directory=directory), wanted=(entry,))
-    merged = DesiredServiceList(wanted=load(loaded).services) if loaded else stored
     try:
         asyncio.run(
-            check_working_directory(stored, merged, load(loaded), load_no_state, refused=load(refused))
+            check_working_directory(stored, stored, load(loaded), load_no_state, refused=load(refused))
         )
     except BackendError:
         return False
@@ -59,23 +57,6 @@ def test_the_same_directory_a_project_and_a_named_service_are_allowed():
     assert is_allowed(STATIC, project="shop")
     assert is_allowed(STATIC, loaded=STATIC)
     assert not is_allowed(STATIC, loaded={})
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "expected"),
-    [
-        ({"folder": "shop", "persist": ["db"]}, {"folder": "."}, False),
-        ({"folder": "shop"}, {"folder": "."}, True),
-        ({"folder": "gone", "persist": ["db"]}, {"folder": "."}, True),
-        ({"folder": "shop", "persist": ["db"]}, {"folder": "../shop"}, True),
-        ({"folder": "shop", "persist": ["db"]}, {"command": "shop"}, True),
-        ({"persist": ["db"]}, {"folder": "."}, True),
-    ],
-)
-def test_data_stays_with_the_directory_of_its_code(tmp_path, monkeypatch, old, new, expected):
-    write_files(tmp_path, {"shop/app.py": "", "blog/app.py": ""})
-    monkeypatch.chdir(tmp_path / "blog")
-    assert is_allowed(old, str(tmp_path), loaded=new) is expected
 
 
 def test_an_unknown_directory_counts_only_with_refused_options_for_other_code():
