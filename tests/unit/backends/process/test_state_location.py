@@ -135,9 +135,9 @@ def test_another_file_gets_the_data_only_once_the_earlier_file_is_gone(tmp_path)
     write_files(tmp_path, {"shop.toml": "", "blog.toml": ""})
     shop = store_data(tmp_path, 80, tmp_path / "shop.toml")
 
-    for _ in range(2):
+    for fresh in (False, True):
         with pytest.raises(BackendError, match=r"belongs to the services of \S+/shop\.toml;"):
-            find_shop(tmp_path, 80, tmp_path / "blog.toml")
+            find_shop(tmp_path, 80, tmp_path / "blog.toml", fresh=fresh)
 
     (tmp_path / "shop.toml").rename(tmp_path / "shop.old")
     assert find_shop(tmp_path, 80, tmp_path / "blog.toml") == shop
@@ -151,6 +151,7 @@ def test_a_link_to_the_same_file_or_a_later_release_keeps_the_data(tmp_path):
         (tmp_path / "current").unlink(missing_ok=True)
         (tmp_path / "current").symlink_to(release)
         assert find_shop(tmp_path, 80, tmp_path / "current/lb.toml") == shop
+    assert find_shop(tmp_path, 80, tmp_path / "1/lb.toml", slot="127.0.0.1-80") == shop  # A hot restart.
     assert find_shop(tmp_path, 80) == shop
 
 
