@@ -118,7 +118,7 @@ class StaticFileManager:
         self._service = service
         self._copy_from_image = copy_from_image
         self._plan: StaticPlan | None = None
-        self._kept: frozenset[str] = frozenset()
+        self._rollback_keys: frozenset[str] = frozenset()
         self._prepared = ""
         """The key of the version that `prepare` stored last, until a plan lists it."""
         self._latest = ""
@@ -174,15 +174,15 @@ class StaticFileManager:
         add_composed_names(manifest)
         return manifest
 
-    def retain(self, plan: StaticPlan | None, kept: frozenset[str] = frozenset()) -> None:
+    def retain(self, plan: StaticPlan | None, rollback_keys: frozenset[str] = frozenset()) -> None:
         """In the background, store the versions that `plan` serves and remove those that it does not list.
 
         Args:
-            kept: The keys of versions that stay even if `plan` does not list them.
+            rollback_keys: The keys of versions that stay even if `plan` does not list them.
         """
-        if self._task is not None and (plan, kept) == (self._plan, self._kept):
+        if self._task is not None and (plan, rollback_keys) == (self._plan, self._rollback_keys):
             return
-        self._plan, self._kept = plan, kept
+        self._plan, self._rollback_keys = plan, rollback_keys
         self._changed.set()
         if self._task is None and (plan is not None or self._cache.is_used):
             self._task = SupervisedTask(self._run, "static files")
@@ -193,7 +193,7 @@ class StaticFileManager:
         if self._task is not None:
             await self._task.stop()
         if remove and self._cache.is_used:
-            self._plan, self._kept, self._prepared = None, frozenset(), ""
+            self._plan, self._rollback_keys, self._prepared = None, frozenset(), ""
             await self._prune()
 
     async def _run(self) -> None:
@@ -227,7 +227,7 @@ class StaticFileManager:
         async with self._cache.locks[self._service]:
             plan = self._plan
             listed = (*plan.serving, *plan.retained) if plan else ()
-            keys = self._kept | {version.key for version in listed}
+            keys = self._rollback_keys | {version.key for version in listed}
             if self._prepared in keys:
                 self._prepared = ""
             self._stored &= {*keys, self._prepared}

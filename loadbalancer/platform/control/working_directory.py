@@ -49,33 +49,33 @@ async def check_working_directory(
         merged: The services that would start.
         refused: The start's own configuration, if it has been refused.
     """
-    previous = stored.given.directory
-    if previous == get_working_directory():
+    stored_directory = stored.given.directory
+    if stored_directory == get_working_directory():
         return
 
     # A service that is being removed serves until its successor is ready.
     entries = index_by_name((*merged.services, *merged.wanted)).values()
-    others = [entry for entry in entries if not entry.project]
-    if previous:
+    unnamed = [entry for entry in entries if not entry.project]
+    if stored_directory:
         named = {entry.name for entry in loaded.services if not entry.is_sample} if loaded else set()
-        others = [entry for entry in others if entry.name not in named]
+        unnamed = [entry for entry in unnamed if entry.name not in named]
     elif refused:
         # Releases before 2.0 have not stored their directory. Options for other code suggest another one.
-        meant = [*map(_identify_code, refused.services)]
-        others = [entry for entry in others if _identify_code(entry) not in meant]
+        refused_code = [*map(_identify_code, refused.services)]
+        unnamed = [entry for entry in unnamed if _identify_code(entry) not in refused_code]
     else:
         return
 
-    names = [entry.name for entry in others if _uses_directory(entry, await load_state(entry.name))]
+    names = [entry.name for entry in unnamed if _uses_directory(entry, await load_state(entry.name))]
     if not names:
         return
 
     problem = (
-        f"the saved service {names[0]} takes its files from {previous}, and must not get those of another "
-        "directory; start it there with its earlier options; if it has moved, give its options again here, "
-        "as with --config"
+        f"the saved service {names[0]} takes its files from {stored_directory}, and must not get those of "
+        "another directory; start the server there with its earlier options; if the service has moved, give "
+        "its options again here, as with --config"
     )
-    if not previous:
+    if not stored_directory:
         problem = (
             f"the new options are refused, and the saved service {names[0]} takes its files from a directory "
             "that the earlier release has not recorded; start it once in that directory with its earlier "

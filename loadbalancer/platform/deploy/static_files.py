@@ -208,8 +208,8 @@ class StaticFilePublisher:
             )
 
         # A rollback needs the files of each earlier version, including those that may not be served now.
-        served = (self._describe(desired.find_version(number)) for number in desired.served)
-        self._manager.retain(plan, frozenset(files.key for files in served if files))
+        restorable = (self._describe(desired.find_version(number)) for number in desired.served)
+        self._manager.retain(plan, frozenset(files.key for files in restorable if files))
         self._publisher.publish_static(plan)
 
     async def close(self) -> None:
@@ -217,7 +217,7 @@ class StaticFilePublisher:
         if self._manager is not None:
             await self._manager.close()
 
-    async def withdraw(self) -> None:
+    async def stop_serving(self) -> None:
         """Stop storing and serving files. They stay on disk, because a version may have no other copy."""
         await self.close()
         self._publisher.publish_static(None)
