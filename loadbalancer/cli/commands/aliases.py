@@ -93,7 +93,7 @@ the current command has it.
 
 
 def move_command_first(args: Sequence[str], find: Callable[[str], click.Command | None]) -> list[str]:
-    """Move the command name in front of any options that precede it.
+    """Move the command name, and that of its subcommand, in front of any options that precede them.
 
     Args:
         args: The command-line arguments, without the program name.
@@ -101,7 +101,10 @@ def move_command_first(args: Sequence[str], find: Callable[[str], click.Command 
     """
     for index, arg in enumerate(args):
         if (command := find(arg)) is not None and find_first_positional(args, command) == index:
-            return [arg, *args[:index], *args[index + 1 :]]
+            rest = [*args[:index], *args[index + 1 :]]
+            if isinstance(command, click.Group):
+                rest = move_command_first(rest, command.commands.get)
+            return [arg, *rest]
     return [*args]
 
 

@@ -5,7 +5,7 @@ import pytest
 from tests.support.harness import free_port, loadbalancer
 
 
-@pytest.mark.parametrize("command", [("rep",), ("add", "1"), ("status", "--once")])
+@pytest.mark.parametrize("command", [("rep",), ("add", "1"), ("status", "--once"), ("cron", "list")])
 def test_url_option_before_subcommand(command: tuple[str, ...]) -> None:
     """The connection fails, so the error message shows which address was used."""
     url = f"http://127.0.0.1:{free_port()}"
