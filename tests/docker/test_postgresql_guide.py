@@ -1,33 +1,61 @@
 """PostgreSQL as a container."""
 
+import re
 import subprocess
 from pathlib import Path
 
 import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state
+from tests.support.deployments import assert_succeeds, run_cli
 from tests.support.harness import LoadBalancer
 from tests.support.postgres_scenario import PASSWORD, Inserter, check_database, read_guide_config
 
 
-@pytest.mark.long
-def test_no_row_is_lost(fleet: str, tmp_path: Path) -> None:
+@pytest.fixture
+def config(fleet, tmp_path):
     if not docker("images", "--quiet", "postgres:17"):
         pytest.skip("the image postgres:17 is missing")
     (tmp_path / "db.env").write_text(f"POSTGRES_PASSWORD={PASSWORD}\nPGPASSWORD={PASSWORD}\n")
-    config = read_guide_config("with Docker").replace(".env.db", f"{tmp_path}/db.env")
-    config = config.replace("db-data:", f"{fleet}-data:")
-    config = config.replace("[service.db", f"[service.{fleet}")
-    (tmp_path / "lb.toml").write_text(f'backend = "docker"\n{config}')
+    text = read_guide_config("with Docker").replace(".env.db", f"{tmp_path}/db.env")
+    text = text.replace("db-data:", f"{fleet}-data:")
+    text = text.replace("[service.db", f"[service.{fleet}")
+    (tmp_path / "lb.toml").write_text(f'backend = "docker"\n{text}')
+    yield tmp_path / "lb.toml"
 
+    remove_fleet_state(f"{fleet}.{fleet}")
+    docker("volume", "rm", "--force", f"{fleet}-data", f"{fleet}-var-lib-postgresql-data")
+
+
+@pytest.fixture
+def inserter(fleet):
     def find_server() -> tuple[str, int]:
         template = "{{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}"
         command = ["docker", "container", "inspect", "--format", template, f"{fleet}-server-1"]
         return subprocess.run(command, capture_output=True, text=True).stdout.strip(), 5432
 
-    try:
-        with LoadBalancer("--fleet", fleet, "--config", f"{tmp_path}/lb.toml", replicas=None) as lb:
-            check_database(lb, fleet, Inserter(find_server), fleet, tmp_path)
-    finally:
-        remove_fleet_state(f"{fleet}.{fleet}")
-        docker("volume", "rm", "--force", f"{fleet}-data")
+    return Inserter(find_server)
+
+
+@pytest.mark.long
+def test_no_row_is_lost(fleet: str, tmp_path: Path, config: Path, inserter: Inserter) -> None:
+    with LoadBalancer("--fleet", fleet, "--config", str(config), replicas=None) as lb:
+        check_database(lb, fleet, inserter, fleet, tmp_path)
+
+
+def test_the_advice_for_a_wrong_mount_point_loses_no_row(fleet, config, inserter):
+    corrected = config.read_text()
+    config.write_text(corrected.replace("/postgresql/data", "/postgresql"))
+
+    with LoadBalancer("--fleet", fleet, "--config", str(config), replicas=None) as lb:
+        with inserter:
+            inserter.wait_for_more()
+            config.write_text(corrected)
+            (line,) = set(re.findall(r"volume = \[.*?\]", run_cli(lb, "apply", str(config)).stderr))
+
+            config.write_text(re.sub("volume = .*", line, corrected))
+            assert_succeeds(run_cli(lb, "apply", str(config)))
+            inserter.wait_for_more()
+
+        rows = docker("exec", f"{fleet}-server-1", "psql", "shop", "-Atc", "SELECT number FROM numbers")
+        assert {*inserter.acknowledged} <= {*map(int, rows.split())}

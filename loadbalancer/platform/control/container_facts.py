@@ -247,6 +247,7 @@ async def inspect_replicas(
         autoscaled_to=autoscaled_to,
         is_project=bool(service.effective_config.project),
         existing_volumes=await _list_volume_names(service.backend) if has_files else (),
+        workers=[replica.hostname for replica in replicas if replica.is_worker],
     )
     return InspectedContainers(service.name, containers, settings)
 

@@ -4,7 +4,7 @@ import json
 import re
 import shlex
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain, count
 from pathlib import PurePath
 from typing import NamedTuple
@@ -46,6 +46,7 @@ class DataSettings:
         create_volumes: The command with which Compose creates the service's volumes. It is set only if no
             load balancer runs the containers, and so none can pause their requests.
         existing_volumes: The names that a new volume must not get, because it would then start with no copy.
+        workers: The names of the containers that keep writing while the service's requests are paused.
     """
 
     volumes: Sequence[str] = ()
@@ -57,6 +58,7 @@ class DataSettings:
     is_project: bool = True
     create_volumes: str = ""
     existing_volumes: Collection[str] = ()
+    workers: Collection[str] = ()
 
     def make_deploy_command(self, *options: str) -> Command:
         return Command("up", options) if self.is_project else Command("apply", [*options, UNKNOWN_FILE])
@@ -244,6 +246,11 @@ def _advise_on_keeping(service: str, containers: Sequence[ContainerData], settin
     directories = set(map(_choose_place, files))
     outermost = sorted(path for path in directories if not is_covered(path, directories - {path}))
 
+    # A volume is a directory, so one at the path of a file would keep the container from starting.
+    paths = {file.path for file in among_code}
+    volumes = [text for text in settings.volumes if PurePath(parse_mount(text).target) not in paths]
+    settings = replace(settings, volumes=volumes)
+
     # Each copy by hand goes to the top of a mount.
     key, added = _add_volumes(service, sorted(directories) if settings.is_compose else outermost, settings)
 
@@ -253,6 +260,8 @@ def _advise_on_keeping(service: str, containers: Sequence[ContainerData], settin
         # The nodes of a Swarm have their own containers and volumes.
         steps = ["copy it out with `docker cp`", *([f"set {key}"] if added else []), *edits]
         remedy = Remedy(f"to keep it, {', '.join(steps)}, deploy with --yes, and copy it into the new task")
+    elif not (files or settings.is_compose) and _list_workers(containers, settings):
+        remedy = _advise_on_new_volumes(service, containers, settings)
     elif not files or (settings.is_compose and not added):
         remedy = _advise_on_copy(service, containers, settings, edits)
     elif settings.is_compose:
@@ -303,6 +312,29 @@ def _describe_compose_volumes(mounts: Sequence[str]) -> str:
     )
 
 
+def _list_workers(containers: Sequence[ContainerData], settings: DataSettings) -> list[str]:
+    return [container.name for container in containers if container.name in settings.workers]
+
+
+def _advise_on_new_volumes(
+    service: str, containers: Sequence[ContainerData], settings: DataSettings
+) -> Remedy:
+    """Return the line that replaces the mounts which get no copy by new volumes.
+
+    Only the load balancer can keep a worker, such as a database, stopped during the copy.
+    """
+    places = {_choose_place(file) for container in containers for file in container.files}
+    others = [text for text in settings.volumes if PurePath(parse_mount(text).target) not in places]
+
+    # A volume that the user has moved to such a place stays where it was, so that no data leaves with it.
+    replaced = {parse_mount(text).source for text in settings.volumes if text not in others}
+    others += [text for text in settings.previous if parse_mount(text).source in replaced]
+
+    key, _ = _add_volumes(service, sorted(places), replace(settings, volumes=others))
+    advice = "only a new volume starts with these files, so to keep them, deploy with this line"
+    return Remedy(advice, key, settings.make_deploy_command())
+
+
 def _advise_on_copy(
     service: str, containers: Sequence[ContainerData], settings: DataSettings, edits: Sequence[str]
 ) -> Remedy:
@@ -327,6 +359,9 @@ def _advise_on_copy(
         stop = shlex.join(["docker", "stop", *(container.name for container in containers)])
         advice += " this, with the arguments that you gave to `up`"
         return Remedy(advice, settings.create_volumes, stop, *copies, deploy)
+
+    if workers := _list_workers(containers, settings):
+        advice += f" this once nothing makes {list_paths(workers)} write, because a pause stops no worker"
 
     pause, resume = Command("pause", ["--maintenance"], service), Command("resume", service=service)
     return Remedy(advice, pause, *copies, deploy, resume)

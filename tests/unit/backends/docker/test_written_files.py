@@ -379,6 +379,32 @@ async def test_mount_that_gets_no_copy_is_filled_first(is_plain: bool, commands:
     assert re.search(r"docker cp shop-1:/data/\. .* -v blog_rows:/to .* up --yes", note["message"])
 
 
+@pytest.mark.parametrize("workers", [["shop-1"], ["shop-worker-1"]])
+@pytest.mark.parametrize("is_compose", [False, True])
+async def test_a_pause_does_not_protect_the_copy_of_a_worker(workers, is_compose):
+    data = await inspect("/db/data/rows.db", rules=ContainerRules(mounts=["/db/data"]))
+    settings = DataSettings(
+        ["logs:/logs", "shop-data:/db/data"],
+        to_seed=[],
+        is_compose=is_compose,
+        previous=["shop-data:/db", "logs:/logs", "removed:/old"],
+        existing_volumes=["shop-data"],
+        workers=workers,
+    )
+    (note,) = to_notes(check_containers("shop", [data], settings))
+
+    is_worker = workers == ["shop-1"]
+    line = 'volume = ["logs:/logs", "shop-data:/db", "shop-db-data:/db/data"]'
+    assert (line in note["message"]) is (is_worker and not is_compose)
+    assert ("docker cp" in note["message"]) is (is_compose or not is_worker)
+    assert ("a pause stops no worker" in note["message"]) is (is_worker and is_compose)
+
+
+async def test_advice_drops_a_volume_at_the_path_of_a_file():
+    note = get_note(await inspect("/app/orders.db"), "orders:/app/orders.db", "logs:/logs")
+    assert 'volume = ["logs:/logs", "shop-data:/app/data"]' in note["message"]
+
+
 @pytest.mark.parametrize("settings", [{"to_seed": []}, {"is_compose": True}])
 async def test_consent_is_not_advised_while_other_files_lack_a_volume(settings) -> None:
     data = await inspect("/data/rows.db", "/app/uploads/a", rules=ContainerRules(mounts=["/data"]))
