@@ -59,3 +59,30 @@ def test_the_advice_for_a_wrong_mount_point_loses_no_row(fleet, config, inserter
 
         rows = docker("exec", f"{fleet}-server-1", "psql", "shop", "-Atc", "SELECT number FROM numbers")
         assert {*inserter.acknowledged} <= {*map(int, rows.split())}
+
+
+def test_a_volume_that_is_added_after_a_removal_does_not_hide_the_rows(fleet, config, inserter):
+    with_volume = config.read_text()
+    without_volume = re.sub("volume = .*", "", with_volume)
+    config.write_text(without_volume)
+
+    with LoadBalancer("--fleet", fleet, "--config", str(config), "--empty", replicas=None) as lb:
+
+        def apply(text, *options):
+            config.write_text(text)
+            return run_cli(lb, "apply", str(config), *options)
+
+        with inserter:
+            inserter.wait_for_more()
+
+        assert_succeeds(apply('backend = "docker"', "--yes"))
+        refused = apply(with_volume)
+        assert (refused.returncode, "which are in an anonymous volume" in refused.stderr) == (1, True)
+
+        assert_succeeds(apply(without_volume))
+        assert_succeeds(apply(with_volume))
+        assert_succeeds(apply('backend = "docker"', "--yes"))
+        assert_succeeds(apply(with_volume))
+
+        rows = docker("exec", f"{fleet}-server-1", "psql", "shop", "-Atc", "SELECT number FROM numbers")
+        assert {*inserter.acknowledged} <= {*map(int, rows.split())}

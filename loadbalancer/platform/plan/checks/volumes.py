@@ -1,6 +1,7 @@
 """Finds the steps of a plan that would detach, hide or share a volume. No I/O."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import PurePosixPath
 from posixpath import normpath
 
 from loadbalancer.api.commands import Command, Message
@@ -39,6 +40,26 @@ def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     is_own_file = plan.request.project and (edit.previous or edit.entry).project == edit.entry.project
     configured = desired.expected_spec if is_own_file and edit.spec.container_template is None else None
     yield from check_detached_volumes(edit.name, running.spec, planned, configured, disposable)
+
+
+def check_return(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
+    """Yield a question for each new mount that would hide the files of a removed service's anonymous volume.
+
+    Only a running service can pass those files on to a new volume.
+    """
+    retired = plan.state.retired_options.get(edit.name)
+    earlier = {parse_mount(text).target for text in (retired.volume if retired else ())}
+    anonymous = plan.facts.data[edit.name].anonymous
+
+    for mount in list_data_mounts(edit.entry.options.volume):
+        is_added = mount.source and mount.is_writable and mount.target not in earlier
+        if is_added and any(map(PurePosixPath(mount.target).is_relative_to, anonymous)):
+            message = (
+                f"{mount.describe()} would hide the files that the service had in {mount.target} before its "
+                "removal, which are in an anonymous volume"
+            )
+            remedy = "to keep them, deploy with the earlier value of `volume` first, and then make this edit"
+            yield Finding(Kind.DETACHES_DATA, edit.name, message, [remedy], cost="data")
 
 
 def check_switch(switch: Switch) -> Iterator[Finding]:

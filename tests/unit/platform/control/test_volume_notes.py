@@ -16,6 +16,7 @@ from loadbalancer.platform.deploy.detached_data import DetachedData, find_detach
 from loadbalancer.platform.plan.checks.volumes import (
     check_detached_volumes,
     check_hidden_volumes,
+    check_return,
     check_switch,
     reject_outdated_mounts,
 )
@@ -184,3 +185,23 @@ async def test_an_outdated_copy_refuses_a_rollback_but_no_abort(
     path += "?check=true" if is_dry_run and method == "DELETE" else "?consent=data"
     status, _ = await world.admin_request(method, f"/lb/services/shop/{path}", body)
     assert status < 300 if is_abort else (status, world.last_error_code) == (409, ErrorCode.VOLUME_OUTDATED)
+
+
+@pytest.mark.parametrize(
+    ("volume", "earlier", "is_asked"),
+    [
+        ("rows:/db/data", [], True),
+        ("/srv/rows:/db/data/base", ["all:/db"], True),
+        ("rows:/db/data", ["rows:/db/data"], False),
+        ("all:/db", [], False),
+        ("/db/data", [], False),
+        ("/srv/db.conf:/db/data/db.conf:ro", [], False),
+    ],
+)
+def test_a_returning_service_may_not_hide_its_anonymous_volume(volume, earlier, is_asked):
+    plan, edit = mock.Mock(), mock.Mock()
+    edit.entry.options.volume = [volume]
+    plan.state.retired_options = {edit.name: mock.Mock(volume=earlier)}
+    plan.facts.data = {edit.name: mock.Mock(anonymous=["/db/data"])}
+
+    assert [finding.cost for finding in check_return(plan, edit)] == ["data"] * is_asked
