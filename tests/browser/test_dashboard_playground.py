@@ -174,6 +174,8 @@ async def test_phone_shows_a_replica_with_the_ring_and_the_message(page, hostnam
 
     if hostname == "Server-1":  # It is on the first screen.
         await page.evaluate("scrollTo(0, 0)")
+    else:  # If Playwright has to repeat a click, it scrolls the button to an edge of the screen.
+        await crash.evaluate("button => button.scrollIntoView({ block: 'center' })")
 
     lane = page.locator(f"[data-lane={hostname}]")
     for part in (crash, lane.locator(".health"), page.locator("#user-ring"), page.locator("#story-now")):
