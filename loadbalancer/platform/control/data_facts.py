@@ -61,8 +61,9 @@ class DataInspector:
         """
         await yield_if_needed()
         if self._settings.effective_backend() != "process":
+            # A removed service has no replica that could pass its files on to a new volume.
             if entry.name in self._state.retired and entry.options.volume:
-                return ServiceData(anonymous=await self._make_backend(entry).inspect_anonymous_volumes())
+                return ServiceData(anonymous_paths=await self._make_backend(entry).inspect_anonymous_paths())
             if entry.name not in self._services and saved and (version := saved.expected_version):
                 return ServiceData(seeded=await self._make_backend(entry).inspect_seeded_volumes(version))
             return await self._inspect_volumes(entry, names)

@@ -26,7 +26,7 @@ class ServiceData:
         seeded: The volumes, each as `NAME:TARGET`, that the running version mounts although its spec lacks
             them.
         to_seed: The new volumes that are to start with the files of the running replicas.
-        anonymous: The mount points of the anonymous volumes that a removed service has left.
+        anonymous_paths: The mount points of the anonymous volumes that a removed service has left.
     """
 
     running: ServiceSpec = field(default_factory=ServiceSpec)
@@ -35,7 +35,7 @@ class ServiceData:
     active: ServiceEntry | None = None
     seeded: Sequence[str] = ()
     to_seed: Sequence[str] = ()
-    anonymous: Sequence[str] = ()
+    anonymous_paths: Sequence[str] = ()
 
 
 class RunningService(NamedTuple):

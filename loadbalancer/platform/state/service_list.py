@@ -32,7 +32,7 @@ from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import FileSource, ServiceSettings, find_route_conflict, is_sample
 from loadbalancer.config.settings import PATH_OPTIONS, Settings
-from loadbalancer.config.values.mounts import list_data_mounts, parse_mount
+from loadbalancer.config.values.mounts import list_data_mounts
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.state.store import StoredState
 from loadbalancer.migrations.formats import Json
@@ -540,9 +540,7 @@ def _find_destination(service: str, owner: ServiceOwner, projects: Collection[st
 
 
 def _select_retired_options(entry: ServiceEntry) -> ServiceOptions:
-    # An anonymous volume has gone with its container.
-    volumes = [volume for volume in entry.options.volume if parse_mount(volume).source]
-    return ServiceOptions.model_validate({**entry.access, "volume": volumes})
+    return ServiceOptions.model_validate({**entry.access, "volume": entry.options.volume})
 
 
 def check_routes(services: Iterable[ServiceEntry], others: Iterable[ServiceEntry]) -> None:

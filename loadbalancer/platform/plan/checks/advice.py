@@ -111,7 +111,7 @@ def describe_detachment(
         return Finding(Kind.NOTICE, name, summary)
 
     # If the inner volume were mounted again, it would hide what has been written to a wider one.
-    if wider := next((outer for outer in added if PurePosixPath(outer.target) in target.parents), None):
+    if wider := next((outer for outer in added if target.is_relative_to(outer.target)), None):
         remedies = [f"{wider.describe()} takes over {target}; if it lacks any of that data, copy it there"]
     elif is_compose:
         remedies = [f"to use that data, mount it at {target} again"]

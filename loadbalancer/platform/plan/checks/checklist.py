@@ -57,7 +57,7 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_each_edit(persistent_paths.check_edit), _ALL),
     (_each_edit(renaming.check_edit), _ALL),
     (_each_edit(volumes.check_edit), _ALL),
-    (_each_edit(volumes.check_return), _ALL),
+    (_each_edit(volumes.check_returning_service), _ALL),
     # How it takes effect
     (_each_edit(versions.check_replica_switch), _FILE),
     (_once(options.check_private_extensions), _ALL),

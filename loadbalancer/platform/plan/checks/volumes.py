@@ -42,18 +42,20 @@ def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     yield from check_detached_volumes(edit.name, running.spec, planned, configured, disposable)
 
 
-def check_return(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
+def check_returning_service(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     """Yield a question for each new mount that would hide the files of a removed service's anonymous volume.
 
     Only a running service can pass those files on to a new volume.
     """
     retired = plan.state.retired_options.get(edit.name)
-    earlier = {parse_mount(text).target for text in (retired.volume if retired else ())}
-    anonymous = plan.facts.data[edit.name].anonymous
+    earlier_paths = {parse_mount(text).target for text in (retired.volume if retired else ())}
+    anonymous_paths = plan.facts.data[edit.name].anonymous_paths
 
     for mount in list_data_mounts(edit.entry.options.volume):
-        is_added = mount.source and mount.is_writable and mount.target not in earlier
-        if is_added and any(map(PurePosixPath(mount.target).is_relative_to, anonymous)):
+        if not (mount.source and mount.is_writable) or mount.target in earlier_paths:
+            continue
+
+        if any(map(PurePosixPath(mount.target).is_relative_to, anonymous_paths)):
             message = (
                 f"{mount.describe()} would hide the files that the service had in {mount.target} before its "
                 "removal, which are in an anonymous volume"

@@ -493,7 +493,8 @@ async def test_a_volume_is_not_lost_between_down_and_up(world):
     assert (await world.admin_request("DELETE", "/lb/projects/shop?services=shop"))[0] == 200
 
     assert (await fetch_plan(world, "up", ONE))["costs"] == ["shop:data"]
-    assert (await fetch_plan(world, "up", ONE + VOLUME))["costs"] == []
+    for volumes, costs in (('"rows:/data"', ["shop:data"]), ('["rows:/data", "/cache"]', [])):
+        assert (await fetch_plan(world, "up", f"{ONE}volume = {volumes}\n"))["costs"] == costs
 
 
 @pytest.mark.parametrize(("way", "has_hint"), [("restart", True), ("apply", False)])

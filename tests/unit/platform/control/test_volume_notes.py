@@ -16,7 +16,7 @@ from loadbalancer.platform.deploy.detached_data import DetachedData, find_detach
 from loadbalancer.platform.plan.checks.volumes import (
     check_detached_volumes,
     check_hidden_volumes,
-    check_return,
+    check_returning_service,
     check_switch,
     reject_outdated_mounts,
 )
@@ -80,6 +80,12 @@ def test_widening_does_not_advise_to_mount_the_inner_volume_again(planned, is_ad
     (note,) = to_notes(check_detached_volumes("web", running, make_spec(planned), running))
 
     assert ("up:/data/up" in note["message"]) == is_advised
+
+
+def test_a_named_volume_takes_over_an_anonymous_one():
+    (note,) = to_notes(check_detached_volumes("web", make_spec("/data"), make_spec("rows:/data")))
+
+    assert "the volume rows takes over /data" in note["message"]
 
 
 def make_backend(seeded: Sequence[str] = (), declared: Sequence[Sequence[str]] = ((), ())) -> mock.Mock:
@@ -202,6 +208,6 @@ def test_a_returning_service_may_not_hide_its_anonymous_volume(volume, earlier, 
     plan, edit = mock.Mock(), mock.Mock()
     edit.entry.options.volume = [volume]
     plan.state.retired_options = {edit.name: mock.Mock(volume=earlier)}
-    plan.facts.data = {edit.name: mock.Mock(anonymous=["/db/data"])}
+    plan.facts.data = {edit.name: mock.Mock(anonymous_paths=["/db/data"])}
 
-    assert [finding.cost for finding in check_return(plan, edit)] == ["data"] * is_asked
+    assert [finding.cost for finding in check_returning_service(plan, edit)] == ["data"] * is_asked
