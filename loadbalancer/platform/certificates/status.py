@@ -3,12 +3,14 @@ No I/O.
 """
 
 import math
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Literal
 
 from loadbalancer.api.advice import cite_page
 from loadbalancer.api.commands import Command, Message
+from loadbalancer.net.hostnames import covers_host
 from loadbalancer.platform.certificates.schedule import IssuanceFailure
 from loadbalancer.proxy.tls.certificate import DAY_SECONDS, ValidityPeriod
 from loadbalancer.util.clock_and_random import to_datetime
@@ -155,6 +157,49 @@ def describe_missing_host() -> CertificateState:
         renews=None,
         trouble="the server uses HTTPS, and a service without a host gets no certificate",
         remedy=Message("set `host` to a domain that points to the server, and run `", Command("up"), "`"),
+    )
+
+
+def list_uncovered_hosts(
+    hosts: Iterable[str], certificates: Sequence[CertificateState], taken: Collection[str] = ()
+) -> list[str]:
+    """Return the hosts of a service for which no certificate exists or is ordered.
+
+    Args:
+        taken: The hosts of all services. A wildcard does not get the requests for these.
+    """
+    # Some clients accept a file without a list of names, so nothing shows which hosts it serves.
+    if any(not each.hosts and each.state is not CertificateStatus.MISSING for each in certificates):
+        return []
+
+    names = {name for certificate in certificates for name in certificate.hosts}
+    uncovered = [host for host in hosts if not covers_host(names, host.strip("[]"))]
+
+    # The names below a wildcard may have certificates of their own, as those in `acme-host` do.
+    return [
+        host
+        for host in uncovered
+        if not any(covers_host([host], name) and name not in taken for name in names)
+    ]
+
+
+def describe_uncovered_hosts(hosts: Sequence[str]) -> CertificateState:
+    """Return the state that stands for a certificate that the server neither has nor can order."""
+    remedy = "correct `host`, or add a certificate to the server's `tls-cert`"
+    if any(host.startswith("*") for host in hosts):
+        remedy += (
+            "; a public CA issues a wildcard with `acme-dns-command`, or you can list each name in `host`"
+        )
+
+    return CertificateState(
+        name=", ".join(hosts),
+        hosts=[],
+        source="file",
+        state=CertificateStatus.MISSING,
+        ends=None,
+        renews=None,
+        trouble=f"no certificate covers {', '.join(hosts)}, so clients get an error there",
+        remedy=remedy,
     )
 
 

@@ -67,9 +67,9 @@ from loadbalancer.platform.status.problems import (
     describe_failed_instance,
     describe_failed_rollback,
     describe_held_controls,
-    describe_hostless_service,
     describe_kept_replicas,
     describe_low_disk_space,
+    describe_missing_certificate,
     describe_pending_options,
     describe_recovered_list,
     describe_recovered_service,
@@ -182,7 +182,11 @@ async def build_status_report(
     name, file = get_current_service_name(), control.find_config_file()
     judged = {name, *also}
     controllers = list(control.controllers.values())
+
+    # These are read together, or a host that is published in between would seem to have no certificate.
+    published = [controller.published for controller in controllers]
     certificates = control.context.certificates.list_states()
+
     config_errors, config_warnings = control.list_config_errors(), control.context.warnings
     if has_service_prefix():
         config_errors = [error for error in config_errors if _concerns_any(error, judged)]
@@ -194,7 +198,7 @@ async def build_status_report(
         *(start_task(controller.sampler.monitor.diagnose_with_output()) for controller in controllers)
     )
     destinations = control.desired.destinations
-    rows = await _summarize_services(controllers, diagnoses, certificates, destinations, file)
+    rows = await _summarize_services(controllers, published, diagnoses, certificates, destinations, file)
 
     # The playground exists only beside a single service.
     excused = clicked.hostnames if clicked else set()
@@ -210,6 +214,8 @@ async def build_status_report(
         names = dict.fromkeys([open_name, *(leak.closed.entry.name for leak in leaks)])
         warnings += describe_unsafe_settings([*names], describe_stored_leaks(leaks, file))
     for controller, row in zip(controllers, rows, strict=True):
+        if row.certificate is not None and row.certificate not in certificates:
+            warnings.append(describe_missing_certificate(row.service, row.certificate))
         warnings += _find_service_warnings(controller.service, row, excused)
         if unsafe := check_running_service(controller, control.desired, file):
             warnings += describe_unsafe_settings([row.service], unsafe)
@@ -224,7 +230,6 @@ async def build_status_report(
             warnings.append(describe_split_change(row.service, kept))
 
     unmatched = control.context.registry.metrics.counters.unmatched_requests
-    published = [controller.published for controller in controllers]
     problems = list_problems(
         list(zip(published, diagnoses, strict=True)),
         certificates,
@@ -272,15 +277,15 @@ async def build_status_report(
 
 async def _summarize_services(
     controllers: Sequence[ServiceController],
+    published: Sequence[ServiceSettings],
     diagnoses: Sequence[Diagnosis],
     certificates: Sequence[CertificateState],
     destinations: Mapping[str, str],
     file: str,
 ) -> list[ServiceSummary]:
-    all_services = [controller.published for controller in controllers]
     rows = await collect_gradually(
-        _summarize_service(controller, diagnosis, certificates, all_services)
-        for controller, diagnosis in zip(controllers, diagnoses, strict=True)
+        _summarize_service(controller, service, diagnosis, certificates, published)
+        for controller, service, diagnosis in zip(controllers, published, diagnoses, strict=True)
     )
 
     services = [controller.service for controller in controllers]
@@ -381,9 +386,6 @@ def _find_service_warnings(
 ) -> Iterator[StatusProblem]:
     """Yield the warnings of a service, except those about failures of the replicas named in `excused`."""
     name, desired = row.service, service.desired
-    if row.certificate == describe_missing_host():
-        yield describe_hostless_service(name)
-
     if problem := service.pool.store.problem:
         hint = "remove that cause; until then, deployments wait and a restart loses changes"
         yield StatusProblem(Severity.WARN, "the state is not saved", problem, hint, services=(name,))
@@ -456,12 +458,12 @@ def _summarize_buffering(option: str, pool: ReplicaPool) -> BufferingSummary | N
 
 def _summarize_service(
     controller: ServiceController,
+    service: ServiceSettings,
     diagnosis: Diagnosis,
     certificates: Sequence[CertificateState],
     all_services: Sequence[ServiceSettings],
 ) -> ServiceSummary:
-    service, sampler = controller.published, controller.sampler
-    pool, desired = controller.pool, controller.service.desired
+    pool, desired, sampler = controller.pool, controller.service.desired, controller.sampler
 
     served_by = _classify_web(service, pool)
     urls: tuple[str, ...] = ()
@@ -471,7 +473,7 @@ def _summarize_service(
         if home_path := get_home_path(pool.running_spec):
             urls = tuple(url.rstrip("/") + home_path for url in urls)
 
-        certificate = find_worst_certificate(service, certificates)
+        certificate = find_worst_certificate(service, certificates, all_services)
         if service.routes and not urls:
             certificate = describe_missing_host()
 

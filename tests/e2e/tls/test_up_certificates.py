@@ -69,6 +69,7 @@ def test_live_site_keeps_its_host_until_the_new_one_works(server: Server) -> Non
     for keys, cause in (
         (f'host = "{REFUSED_HOST}"', FORBIDDEN_BY_PEBBLE),
         (f'host = "old.example.com"\nredirect-host = "www.{REFUSED_HOST}"', FORBIDDEN_BY_PEBBLE),
+        ('host = "*.news.example.com"', "acme-dns-command"),
         ("", "`host`"),
     ):
         assert_no_address(server.up("news", keys), cause)
@@ -98,6 +99,14 @@ def test_first_version_stays_without_a_certificate(server: Server) -> None:
     shared = server.up("files", 'path = "/files"')
     assert (shared.returncode, REFUSED_HOST in shared.stdout) == (0, False)
     assert "https://wiki.example.com" in shared.stdout
+
+
+def test_wildcard_without_a_dns_hook_has_no_address(server: Server) -> None:
+    assert server.up("www", 'host = "www.pages.example.com"').returncode == 0
+
+    cause = "no certificate covers *.pages.example.com"
+    assert_no_address(server.up("pages", 'host = "*.pages.example.com"'), cause)
+    assert cause in loadbalancer("status", "--once", "--url", server.admin_url).stderr
 
 
 def test_service_without_a_host_has_no_address(server: Server) -> None:

@@ -223,6 +223,19 @@ async def test_obtain_does_not_wait_for_the_backoff_of_an_earlier_failure(tmp_pa
     assert len(orders.ordered) == 3
 
 
+@pytest.mark.parametrize(("years", "state"), [(0, "valid"), (11, "ordering")])
+async def test_returning_host_is_listed_before_the_next_check(tmp_path, years, state):
+    orders = RenewalRig(tmp_path)
+    manager = make_manager(orders)
+    await manager.obtain(["a.example"])
+    await manager.renewer.check()
+
+    orders.passed = years * 365 * 24 * HOURS
+    manager.renewer.list_own_subjects = lambda: ["a.example"]
+
+    assert [each.state for each in manager.list_states()] == [state]
+
+
 async def test_obtain_gives_up_on_an_unreachable_ca(tmp_path: Path) -> None:
     orders = RenewalRig(tmp_path)
     orders.refusal = IssuanceError("no route", is_counted=False)
