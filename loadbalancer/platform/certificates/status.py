@@ -3,7 +3,7 @@ No I/O.
 """
 
 import math
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Literal
@@ -160,27 +160,14 @@ def describe_missing_host() -> CertificateState:
     )
 
 
-def list_uncovered_hosts(
-    hosts: Iterable[str], certificates: Sequence[CertificateState], taken: Collection[str] = ()
-) -> list[str]:
-    """Return the hosts of a service for which no certificate exists or is ordered.
-
-    Args:
-        taken: The hosts of all services. A wildcard does not get the requests for these.
-    """
+def list_uncovered_hosts(hosts: Iterable[str], certificates: Sequence[CertificateState]) -> list[str]:
+    """Return the hosts for which no certificate exists or is ordered. Only a wildcard covers a wildcard."""
     # Some clients accept a file without a list of names, so nothing shows which hosts it serves.
     if any(not each.hosts and each.state is not CertificateStatus.MISSING for each in certificates):
         return []
 
     names = {name for certificate in certificates for name in certificate.hosts}
-    uncovered = [host for host in hosts if not covers_host(names, host.strip("[]"))]
-
-    # The names below a wildcard may have certificates of their own, as those in `acme-host` do.
-    return [
-        host
-        for host in uncovered
-        if not any(covers_host([host], name) and name not in taken for name in names)
-    ]
+    return [host for host in hosts if not covers_host(names, host.strip("[]"))]
 
 
 def describe_uncovered_hosts(hosts: Sequence[str]) -> CertificateState:

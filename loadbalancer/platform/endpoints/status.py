@@ -473,7 +473,7 @@ def _summarize_service(
         if home_path := get_home_path(pool.running_spec):
             urls = tuple(url.rstrip("/") + home_path for url in urls)
 
-        certificate = find_worst_certificate(service, certificates, all_services)
+        certificate = find_worst_certificate(service, certificates)
         if service.routes and not urls:
             certificate = describe_missing_host()
 

@@ -70,20 +70,15 @@ def list_urls(
 
 
 def find_worst_certificate(
-    service: ServiceSettings,
-    certificates: Sequence[CertificateState],
-    services: Sequence[ServiceSettings] = (),
+    service: ServiceSettings, certificates: Sequence[CertificateState]
 ) -> CertificateState | None:
     """Return the service's certificate with the most severe problem, or the one that expires first among
     equals. Return None if the service needs no certificate of its own.
-
-    Args:
-        services: All services.
     """
-    if service.settings.uses_https:
-        taken = {host for other in services for host in other.hosts}
-        if uncovered := status.list_uncovered_hosts(service.hosts, certificates, taken):
-            return status.describe_uncovered_hosts(uncovered)
+    if service.settings.uses_https and (
+        uncovered := status.list_uncovered_hosts(service.hosts, certificates)
+    ):
+        return status.describe_uncovered_hosts(uncovered)
 
     used = [state for state in certificates if uses_certificate(service, state)]
     return min(used, key=_rank_certificate, default=None)
