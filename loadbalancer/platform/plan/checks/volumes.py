@@ -13,10 +13,12 @@ from loadbalancer.config.values.data_paths import (
     FormerName,
 )
 from loadbalancer.config.values.mounts import (
+    Mount,
     list_added_mounts,
     list_data_mounts,
     list_detached_mounts,
     list_hiding_mounts,
+    list_writable_targets,
     parse_mount,
 )
 from loadbalancer.errors import ConflictError
@@ -30,9 +32,12 @@ from loadbalancer.platform.state.service_list import ServiceEntry, describe_owne
 def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     desired, planned, disposable = edit.observed.desired, edit.new_spec, edit.entry.options.disposable
     if planned is not None and (retired := plan.state.retired_options.get(edit.name)):
-        yield from check_detached_volumes(
-            edit.name, ServiceSpec(volumes=retired.volume), planned, None, disposable
-        )
+        # `check_returning_service` has the advice for a mount that replaces an anonymous volume.
+        targets = list_writable_targets(list_data_mounts(planned.all_volumes))
+        replaced = {Mount("", target, is_writable=True) for target in targets}
+        volumes = tuple(text for text in retired.volume if parse_mount(text) not in replaced)
+        yield from check_detached_volumes(edit.name, ServiceSpec(volumes=volumes), planned, None, disposable)
+
     if desired is None or planned is None or (running := desired.expected_version) is None:
         return
 
@@ -48,7 +53,9 @@ def check_returning_service(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     Only a running service can pass those files on to a new volume.
     """
     retired = plan.state.retired_options.get(edit.name)
-    earlier_paths = {parse_mount(text).target for text in (retired.volume if retired else ())}
+    earlier_paths = {
+        mount.target for mount in map(parse_mount, retired.volume if retired else ()) if mount.source
+    }
     anonymous_paths = plan.facts.data[edit.name].anonymous_paths
 
     for mount in list_data_mounts(edit.entry.options.volume):

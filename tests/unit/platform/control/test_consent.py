@@ -496,6 +496,10 @@ async def test_a_volume_is_not_lost_between_down_and_up(world):
     for volumes, costs in (('"rows:/data"', ["shop:data"]), ('["rows:/data", "/cache"]', [])):
         assert (await fetch_plan(world, "up", f"{ONE}volume = {volumes}\n"))["costs"] == costs
 
+    # No replica runs that could pass its files on.
+    plan = await fetch_plan(world, "up", ONE + 'volume = ["rows:/data", "cache:/cache"]\n')
+    assert "takes over" not in str(plan["notes"])
+
 
 @pytest.mark.parametrize(("way", "has_hint"), [("restart", True), ("apply", False)])
 async def test_a_command_without_a_file_says_that_an_edit_must_be_deployed(world, files, way, has_hint):

@@ -198,6 +198,7 @@ async def test_an_outdated_copy_refuses_a_rollback_but_no_abort(
     [
         ("rows:/db/data", [], True),
         ("/srv/rows:/db/data/base", ["all:/db"], True),
+        ("rows:/db/data", ["/db/data"], True),
         ("rows:/db/data", ["rows:/db/data"], False),
         ("all:/db", [], False),
         ("/db/data", [], False),
