@@ -10,7 +10,7 @@ from typing import Literal
 
 from loadbalancer.api.advice import cite_page
 from loadbalancer.api.commands import Command, Message
-from loadbalancer.net.hostnames import covers_host
+from loadbalancer.net.hostnames import covers_host, is_ip_address
 from loadbalancer.platform.certificates.schedule import IssuanceFailure
 from loadbalancer.proxy.tls.certificate import DAY_SECONDS, ValidityPeriod
 from loadbalancer.util.clock_and_random import to_datetime
@@ -175,8 +175,10 @@ def describe_uncovered_hosts(hosts: Sequence[str]) -> CertificateState:
     remedy = "correct `host`, or add a certificate to the server's `tls-cert`"
     if any(host.startswith("*") for host in hosts):
         remedy += (
-            "; a public CA issues a wildcard with `acme-dns-command`, or you can list each name in `host`"
+            ". You can replace a wildcard with its names. With ACME, a wildcard needs `acme-dns-command`"
         )
+    if any(is_ip_address(host.strip("[]")) for host in hosts):
+        remedy += ". To have one issued for an IP address, list it in `acme-host`"
 
     return CertificateState(
         name=", ".join(hosts),

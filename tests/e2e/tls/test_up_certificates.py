@@ -70,6 +70,7 @@ def test_live_site_keeps_its_host_until_the_new_one_works(server: Server) -> Non
         (f'host = "{REFUSED_HOST}"', FORBIDDEN_BY_PEBBLE),
         (f'host = "old.example.com"\nredirect-host = "www.{REFUSED_HOST}"', FORBIDDEN_BY_PEBBLE),
         ('host = "*.example.com"', "acme-dns-command"),
+        ('host = "192.0.2.1"', "acme-host"),
         ("", "`host`"),
     ):
         assert_no_address(server.up("news", keys), cause)
